@@ -171,7 +171,7 @@ impl<D: Disk> Archive<D> {
         let matching = matches.get_or_insert_with(|| {
             let mut found = Span::new(NEVER, Offset::ZERO);
             directory.visit_topics(|topic, row, _| {
-                if filter.matches(topic) {
+                if filter.selects(topic) {
                     found =
                         Span::new(found.first.min(row.first_offset), found.next.max(row.last_offset.next()));
                 }
@@ -184,7 +184,7 @@ impl<D: Disk> Archive<D> {
             return Ok(part.span.next);
         }
         let next = self.visit(wanted, |archived| {
-            if filter.matches(archived.event.topic) {
+            if filter.selects(archived.event.topic) {
                 take(archived);
             }
         })?;

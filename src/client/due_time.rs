@@ -13,7 +13,7 @@ use super::system::{ns, unix_ns};
 use crate::base::limits::{ATTRIBUTES_COUNT_MAX, KEY_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, DueClock, KEY_ATTRIBUTE, LATER_PREFIX, ROW_ATTRIBUTE, RowChange, RowTime,
-    UNNAMED_PREFIX, validate_topic,
+    UNNAMED_PREFIX, is_time_attribute, validate_topic,
 };
 
 /// A later time is a mistake, such as milliseconds in the place of seconds.
@@ -52,6 +52,13 @@ impl DueTime {
             Self::After(delay) => delay,
             Self::At(time) => Duration::from_nanos(unix_ns(time).saturating_sub(now_unix_ns)),
         }
+    }
+
+    /// The expiry of a put that a program has copied with its attributes. The row of a timer has none: its copy must not fire, because
+    /// the copy of the delayed event will follow.
+    pub(crate) fn of_copy(row: &RowChange<'_>) -> Option<Self> {
+        let time = row.copied_time().filter(|_| !row.table.starts_with(LATER_PREFIX))?;
+        Some(Self::of_row(time, 0))
     }
 
     /// A time on the log's clock counts from `log_time_ns`.
@@ -203,15 +210,7 @@ pub(crate) fn explain_direct_write(table: &str) -> Option<String> {
     ))
 }
 
-/// A warning for a put that brings a due time in its attributes, as a copied event does.
-pub(crate) fn explain_lost_time(row: &RowChange<'_>) -> Option<String> {
-    let table = row.table;
-    row.is_timed_put().then(|| {
-        format!("a copied row of '{table}' loses its due time, so it never expires or fires; set the time again if you need it")
-    })
-}
-
-/// Cancels get no warning, and copies of timers get that of [`disarm_copy`].
+/// Cancels get no warning.
 #[inline]
 pub(super) fn warn_of_direct_write(topic: &str, row: Option<&RowChange<'_>>) {
     if topic.starts_with(LATER_PREFIX) && row.is_none_or(|row| row.value.is_some() && row.time.is_none()) {
@@ -220,15 +219,17 @@ pub(super) fn warn_of_direct_write(topic: &str, row: Option<&RowChange<'_>>) {
     }
 }
 
-/// The attributes for a copy of a row, if its time would count: a mirror can have the name of the original's producer. That copy must
-/// not fire, because the copy of the delayed event will follow. Each other copy loses its time anyway, and gets the same warning.
+/// The attributes of a copied row without its old due time, which counts only for its first producer.
+pub(super) fn without_time<'a>(event: &Event<'a>) -> Vec<(&'a str, &'a [u8])> {
+    event.attributes.iter().copied().filter(|(name, _)| !is_time_attribute(name)).collect()
+}
+
+/// The attributes for the copy of a timer's row, if its time would count: a mirror can have the name of the original's producer.
 pub(super) fn disarm_copy<'a>(
     event: &Event<'a>,
     row: &RowChange<'a>,
     producer: &str,
 ) -> Option<Vec<(&'a str, &'a [u8])>> {
-    static LOST_TIMES: GivenWarnings = GivenWarnings::new();
-    LOST_TIMES.warn_once(explain_lost_time(row)?);
     let attribute = row.time_of(producer)?.clock.attribute();
     let mut attributes = event.attributes.to_vec();
     let (_, value) = attributes.iter_mut().find(|(name, _)| *name == attribute)?;

@@ -11,7 +11,6 @@ use super::admin::write_times::WindowEnd;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::system::unix_ns;
-use crate::base::clock::CLOCK_ERROR_NS_MAX;
 use crate::base::units::utc_text;
 
 /// A leader's correct clock can be ahead of this machine's by this much.
@@ -25,23 +24,15 @@ pub struct End {
     committed_last: Option<u64>,
     /// The end time. `None`: the read has no end time, or an event has reached it.
     time: Option<SystemTime>,
-    /// The user was warned that the events around that time may be out of order.
-    is_warned: bool,
-    /// The end time, if it was in the future. A clock can go back over it during the read, so `check_clocks` checks it again.
+    /// The end time, until `check_clocks` has found the events around it in order. A clock can go back over a future time during the read.
     unchecked: Option<SystemTime>,
     /// When to ask the leader for the offset of that time. `None`: it has answered.
     ask_at: Option<Instant>,
 }
 
 impl End {
-    pub const NEVER: Self = Self {
-        before: u64::MAX,
-        committed_last: None,
-        time: None,
-        is_warned: false,
-        unchecked: None,
-        ask_at: None,
-    };
+    pub const NEVER: Self =
+        Self { before: u64::MAX, committed_last: None, time: None, unchecked: None, ask_at: None };
 
     pub fn limit_to_offset(&mut self, before: u64) {
         self.before = self.before.min(before);
@@ -52,15 +43,10 @@ impl End {
         self.limit_to_offset(last + 1);
     }
 
-    /// Returns a warning if a leader's clock went back over that time.
-    #[must_use]
-    pub fn limit_to_time(&mut self, time: SystemTime, cluster: &Cluster) -> Option<String> {
-        let warning = cluster.explain_clock_step(time);
-        self.is_warned = warning.is_some();
-        self.unchecked = Some(time).filter(|time| !self.is_warned && *time > SystemTime::now());
+    pub fn limit_to_time(&mut self, time: SystemTime) {
+        self.unchecked = Some(time);
         self.time = Some(time);
         self.ask_at = Some(Instant::now());
-        warning
     }
 
     pub const fn committed_last(&self) -> Option<u64> {
@@ -78,12 +64,7 @@ impl End {
 
     /// Call this for each event, before [`is_reached`](Self::is_reached).
     pub fn note_event(&mut self, offset: u64, written_unix_ns: u64) {
-        let Some(end_ns) = self.time.map(unix_ns).filter(|end_ns| written_unix_ns >= *end_ns) else { return };
-        let now_ns = unix_ns(SystemTime::now());
-        let is_from_future = end_ns <= now_ns && written_unix_ns > now_ns + CLOCK_ERROR_NS_MAX;
-        // An event from the future has a wrong time, and must not end the read. But this machine's clock may be wrong instead, so this
-        // applies only after a warning about the cluster's clocks.
-        if !(is_from_future && self.is_warned) {
+        if self.time.is_some_and(|time| written_unix_ns >= unix_ns(time)) {
             self.limit_to_offset(offset);
             self.time = None;
             self.ask_at = None;
@@ -115,17 +96,26 @@ impl End {
         Ok(())
     }
 
-    /// Returns a warning if a wrong clock may have ended the read. It checks once, when the offset of a future end time becomes known.
-    #[must_use]
-    pub fn check_clocks(&mut self, cluster: &Cluster) -> Option<String> {
-        let time = self.unchecked.take_if(|_| self.ask_at.is_none())?;
+    /// Whether the offset of the end time is known, but a wrong clock may have decided it.
+    pub const fn needs_check(&self) -> bool {
+        self.unchecked.is_some() && self.ask_at.is_none()
+    }
+
+    /// # Errors
+    /// A wrong clock may have ended the read, or there is no leader in time.
+    pub fn check_clocks(&mut self, cluster: &Cluster) -> Result<(), Error> {
+        let Some(time) = self.unchecked.filter(|_| self.needs_check()) else { return Ok(()) };
         if SystemTime::now() + SKEW_MAX < time {
-            return Some(format!(
-                "the leader's clock has reached {} before this machine's, so the read ends early, and can lack events; check both clocks",
-                utc_text(time)
-            ));
+            let text = format!(
+                "the leader's clock has reached {} before this machine's, so the read would end too early, at offset {}; check both clocks",
+                utc_text(time),
+                self.before
+            );
+            return Err(Error::WrongClock { text });
         }
-        cluster.explain_clock_step(time)
+        cluster.check_clocks(time)?;
+        self.unchecked = None;
+        Ok(())
     }
 
     pub fn ask_after(&mut self, pause: Duration) {

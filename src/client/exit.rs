@@ -1,6 +1,7 @@
-//! Warns on stderr if the process ends with events or positions that the cluster has not acknowledged. It sends nothing itself.
+//! At the end of the process, waits for the threads of publishers, and warns on stderr of events or positions that the cluster has not
+//! acknowledged. It sends nothing itself.
 //!
-//! Usually the program drops its publishers and consumers, which wait a little and log what is left. But `std::process::exit` drops
+//! Usually the program drops its publishers and consumers, which wait and log what is left. But `std::process::exit` drops
 //! nothing, and the end of `main` drops no `static`, and nothing that belongs to another thread. So the C library calls a function at
 //! the end of the process, after the destructors of C++ programs. After a signal that kills the process, nobody can say anything.
 //!
@@ -25,6 +26,9 @@ static AT_EXIT: extern "C" fn() = report_at_exit;
 pub(super) trait Unacknowledged: Send + Sync + 'static {
     /// What to say if the client ends now. `None`: nothing is left. It must not wait, because another thread can be using the client.
     fn describe(&self) -> Option<String>;
+
+    /// Gives the client's thread time for work that would be lost. All clients count their time from `started`.
+    fn wait(&self, _started: Instant) {}
 }
 
 struct Client {
@@ -42,11 +46,18 @@ pub(super) fn register<T: Unacknowledged>(work: &Arc<T>) {
     }
 }
 
+fn list_own() -> Vec<Arc<dyn Unacknowledged>> {
+    let Some(clients) = lock_unless_forked(&CLIENTS) else { return Vec::new() };
+    clients
+        .iter()
+        .filter(|client| client.process.is_current())
+        .filter_map(|client| client.work.upgrade())
+        .collect()
+}
+
 /// A line for each client of this process that has unacknowledged work.
 fn describe_all() -> Vec<String> {
-    let Some(clients) = lock_unless_forked(&CLIENTS) else { return Vec::new() };
-    let own = clients.iter().filter(|client| client.process.is_current());
-    own.filter_map(|client| client.work.upgrade()?.describe()).collect()
+    list_own().iter().filter_map(|work| work.describe()).collect()
 }
 
 /// For a program that reports the unacknowledged work by itself, just before its end. The exit handler then prints nothing.
@@ -61,7 +72,7 @@ pub(crate) fn take_unacknowledged() -> Vec<String> {
 
 /// For a process that is about to end without exit handlers, such as a worker of Python's `multiprocessing`.
 ///
-/// Gives the threads of its clients up to a second, and reports what is left.
+/// Waits for the threads of its clients, and reports what is left.
 pub fn wait_for_clients() {
     let deadline = Instant::now() + Duration::from_secs(1);
     while !describe_all().is_empty() && Instant::now() < deadline {
@@ -72,6 +83,8 @@ pub fn wait_for_clients() {
 
 /// Uses no `tracing`, because the subscriber can have ended already.
 extern "C" fn report_at_exit() {
+    let started = Instant::now();
+    list_own().iter().for_each(|work| work.wait(started));
     for text in describe_all() {
         // Perhaps nobody reads stderr. A C program may not ignore this signal, which would change its exit status.
         // SAFETY: the arguments are valid on Linux, and the process ends anyway.

@@ -48,8 +48,6 @@ pub(crate) use self::admin::erasures::HiddenErasures;
 #[cfg(feature = "cli")]
 pub(crate) use self::admin::latency::{Latency, STAGES, SlowEvent};
 pub use self::admin::members::{Member, MemberStep, Members, Producer};
-#[cfg(feature = "cli")]
-pub(crate) use self::admin::states::StateTable;
 pub use self::admin::status::{NodeStatus, PeerStatus, StandbyProgress};
 pub use self::admin::topics::TopicStatus;
 #[cfg(feature = "cli")]
@@ -60,7 +58,7 @@ pub(crate) use self::cluster::parse_cluster_id;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::due_time::{Due, DueTime, Timing};
 #[cfg(feature = "cli")]
-pub(crate) use self::due_time::{check_timer_name, explain_direct_write, explain_lost_time, later_table};
+pub(crate) use self::due_time::{check_timer_name, explain_direct_write, later_table};
 #[cfg(feature = "cli")]
 pub(crate) use self::end::End;
 pub use self::error::Error;
@@ -82,12 +80,10 @@ pub use self::links::Waker;
 pub use self::publisher::{Ack, Committed, Event, Publisher, SharedPublisher};
 #[cfg(feature = "cli")]
 pub(crate) use self::read::explain_start_beyond_end;
-pub use self::read::{LogEnd, Read, ReadFrom, Reading, Until};
+pub use self::read::{LogEnd, Read, ReadFrom, Reading, Reset, ResetTo, Until};
 pub use self::service::ServiceClient;
 #[cfg(feature = "node")]
 pub(crate) use self::service::check_service_name;
-#[cfg(feature = "cli")]
-pub(crate) use self::subscriber::filter::Filter;
 pub use self::subscriber::position::Position;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
 pub use self::table::{

@@ -1,12 +1,30 @@
-//! The rule for the names of producers, which publishers and administrators share.
+//! The rules for the names of producers and consumers, which programs and administrators share.
 
 use super::error::Error;
-use crate::entry::validate_name;
+use crate::entry::{DEAD_LETTER_SUFFIX, validate_name, validate_topic};
 
 pub(super) fn check_name(name: &str) -> Result<(), Error> {
     validate_name(name).map_err(|error| {
         Error::BadName(format!(
             "bad producer name: '{name}': {error}; use 1 to 255 bytes without control characters"
+        ))
+    })
+}
+
+/// A consumer's name must also be valid in the topic `NAME.dead-letter`.
+pub(super) fn check_consumer_name(name: &str) -> Result<(), Error> {
+    if let Some((consumer, _)) = name.rsplit_once('*').filter(|(_, number)| number.parse::<u32>().is_ok()) {
+        return Err(Error::BadName(format!(
+            "bad consumer name '{}': use '{}'. Its partitions 0 to 63 can only be shown and reset one by one",
+            name.escape_debug(),
+            consumer.escape_debug()
+        )));
+    }
+    let is_valid = !name.is_empty() && validate_topic(&format!("{name}{DEAD_LETTER_SUFFIX}")).is_ok();
+    is_valid.then_some(()).ok_or_else(|| {
+        Error::BadName(format!(
+            "bad consumer name '{}': use 1 to 243 bytes without spaces, control characters and '*'",
+            name.escape_debug()
         ))
     })
 }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use super::admin::Admin;
 use super::cluster::Cluster;
-use super::consumer::check_name;
 use super::error::Error;
 use super::links::{Flow, Handler, LinkRef, Links, SentRequest};
+use super::producer_name::check_consumer_name;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, NodeId, Offset};
 use crate::base::limits::QUERY_BYTES_MAX;
@@ -60,7 +60,7 @@ impl Cluster {
 
 /// A service is a consumer that runs in the nodes.
 pub(crate) fn check_service_name(name: &str) -> Result<(), Error> {
-    check_name(name).map_err(|_| {
+    check_consumer_name(name).map_err(|_| {
         Error::BadName(format!(
             "bad service name '{}': use 1 to 243 bytes without spaces, control characters and '*'",
             name.escape_debug()

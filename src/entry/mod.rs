@@ -22,6 +22,7 @@ mod advance;
 mod archive;
 mod attributes;
 mod batch;
+mod binding;
 mod configuration;
 mod content;
 mod dead_letter;
@@ -54,13 +55,15 @@ pub use attributes::{
     Attributes, AttributesView, ID_ATTRIBUTE, INPUT_ATTRIBUTE, SUM_ATTRIBUTE, WRITES_ATTRIBUTE, check_id,
 };
 pub use batch::BatchAccumulator;
+pub use binding::{BINDINGS_SINCE, Binding};
 pub use configuration::{
     ARCHIVE_SINCE, Configuration, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
     RestoreRule, SUMS_SINCE, TABLES_SINCE, WRITES_MAX_SINCE,
 };
 pub use content::{SumMark, sum_input};
 pub use dead_letter::{
-    DEAD_LETTER_SUFFIX, INCOMPLETE_LETTER, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE,
+    DEAD_LETTER_SUFFIX, INCOMPLETE_LETTER, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, RETRIES_PREFIX,
+    Replay, Retry,
 };
 pub use error::EntryError;
 pub use event::{
@@ -77,20 +80,21 @@ pub use log_history::{
     CHOSEN_OFFSET_MAX, JUMPS_MAX, JUMPS_SINCE, Jump, LogHistory, explain_loss, offset_at_time,
 };
 pub use names::{explain_foreign_wildcard, validate_name, validate_topic};
-pub use open_producer::{OpenProducer, put_filter, read_filter};
+pub use open_producer::OpenProducer;
 pub use owned::Entry;
 pub use partition::{
-    KEY_ATTRIBUTE, PARTITIONS, PartitionName, consumer_of, partition_name, partition_of, partitions_in,
-    split_partition,
+    KEY_ATTRIBUTE, PARTITIONS, PartitionName, RETRY_ATTRIBUTE, consumer_of, partition_name, partition_of,
+    partitions_in, split_partition,
 };
 pub use probe::{Probe, probe};
 pub use row::{
-    DEAD_LETTER_ATTRIBUTE, DueClock, RETRY_SUFFIX, ROW_ATTRIBUTE, RowChange, TimeAttribute, check_key,
+    CORRECTION_ATTRIBUTE, DEAD_LETTER_ATTRIBUTE, DueClock, RETRY_SUFFIX, ROW_ATTRIBUTE, RowChange,
+    TimeAttribute, check_key,
 };
 pub use row_time::{
     ClockTimes, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, UNNAMED_PREFIX,
-    delayed_attributes, encode_delayed, is_time_attribute, key_of_timer, matches_prefix, strip_later,
-    target_topic,
+    delayed_attributes, encode_delayed, is_internal_topic, is_time_attribute, key_of_timer, matches_prefix,
+    strip_later, target_topic,
 };
 pub use seal::{
     SealContext, encode_advance, encode_begin_tables, encode_configuration, encode_delete_producer,
@@ -107,6 +111,7 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     configuration::ConfigurationHeader::LAYOUT,
     Member::LAYOUT,
     open_producer::OpenProducerHeader::LAYOUT,
+    binding::BindingHeader::LAYOUT,
     open_producer::DeletedProducer::LAYOUT,
     LogStart::LAYOUT,
     ConsumerPosition::LAYOUT,

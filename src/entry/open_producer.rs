@@ -6,13 +6,13 @@
 //! This file only encodes and decodes the bodies. The producers' table in `stream` applies them.
 
 use super::archive::Passing;
+use super::binding::Binding;
 use super::error::EntryError;
 use super::names::decode_name;
 use super::trim::LogStart;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, Offset, ProducerId};
 use crate::base::layout::layout;
-use crate::base::limits::STORED_FILTER_BYTES_MAX;
 
 // The values of `OpenProducerHeader::kind`. A named publisher has zero.
 const ANONYMOUS: u8 = 1;
@@ -20,12 +20,13 @@ const CONSUMER: u8 = 2;
 const SERVICE: u8 = 3;
 const FILTERED_CONSUMER: u8 = 4;
 const PASSING_CONSUMER: u8 = 5;
+const BOUND_CONSUMER: u8 = 6;
 
 layout! {
     pub(super) struct OpenProducerHeader {
         name_bytes: u8, from 1;
-        /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer; 3: service; 4: consumer with its filter; 5: consumer that passes missing events.
-        kind: u8, to PASSING_CONSUMER, reserved 6;
+        /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer; 3: service; 4: consumer with its filter; 5: consumer that passes missing events; 6: consumer with a protected binding.
+        kind: u8, to BOUND_CONSUMER, reserved 6;
     }
 }
 
@@ -43,8 +44,8 @@ pub struct OpenProducer<'a> {
     pub is_anonymous: bool,
     /// For a consumer: its new position. Zero: it continues at the stored one. Only from cluster version 3 on.
     pub consumer: Option<Offset>,
-    /// For a consumer that continues: its filter, as in a request. Empty: not known. Only from cluster version 6 on.
-    pub filter: &'a str,
+    /// For a consumer that continues: its filter and its state. Only from cluster version 6 on.
+    pub binding: Binding<&'a str>,
     /// For a consumer that is reset: the missing events that it passes. Only from cluster version 9 on.
     pub passing: Passing,
     /// For a service: where it begins. Only from cluster version 4 on.
@@ -54,7 +55,14 @@ pub struct OpenProducer<'a> {
 impl<'a> From<&'a str> for OpenProducer<'a> {
     /// Opens a publisher that is not anonymous.
     fn from(name: &'a str) -> Self {
-        Self { name, is_anonymous: false, consumer: None, filter: "", passing: Passing::NONE, service: None }
+        Self {
+            name,
+            is_anonymous: false,
+            consumer: None,
+            binding: Binding::NONE,
+            passing: Passing::NONE,
+            service: None,
+        }
     }
 }
 
@@ -70,11 +78,14 @@ impl<'a> OpenProducer<'a> {
         let name = decode_name(reader.take(usize::from(name_bytes))?)?;
         let consumer = match kind {
             CONSUMER | PASSING_CONSUMER => Some(Offset(reader.u64()?)),
-            // This kind stores no position: the consumer continues where it was.
-            FILTERED_CONSUMER => Some(Offset::ZERO),
+            // These kinds store no position: the consumer continues where it was.
+            FILTERED_CONSUMER | BOUND_CONSUMER => Some(Offset::ZERO),
             _ => None,
         };
-        let filter = if kind == FILTERED_CONSUMER { read_filter(&mut reader)? } else { "" };
+        let binding = match kind {
+            FILTERED_CONSUMER | BOUND_CONSUMER => Binding::parse(&mut reader, kind == BOUND_CONSUMER)?,
+            _ => Binding::NONE,
+        };
         let passing = if kind == PASSING_CONSUMER { Passing::parse(&mut reader)? } else { Passing::NONE };
         if kind == PASSING_CONSUMER && (consumer == Some(Offset::ZERO) || passing.is_none()) {
             return Err(EntryError::Malformed("a consumer passes nothing, or has no position"));
@@ -86,29 +97,15 @@ impl<'a> OpenProducer<'a> {
         if consumer.is_some_and(|position| position.0 > COUNTER_MAX) {
             return Err(EntryError::OutOfRange("position"));
         }
-        Ok(Self { name, is_anonymous: kind == ANONYMOUS, consumer, filter, passing, service })
+        Ok(Self { name, is_anonymous: kind == ANONYMOUS, consumer, binding, passing, service })
     }
 }
 
-/// Appends a consumer's filter, with its length.
-pub fn put_filter(out: &mut Vec<u8>, filter: &str) {
-    assert!((1..=STORED_FILTER_BYTES_MAX).contains(&filter.len()), "the leader stores no longer filter");
-    out.put_u16(filter.len() as u16);
-    out.put(filter.as_bytes());
-}
-
-pub fn read_filter<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, EntryError> {
-    let bytes = usize::from(reader.u16()?);
-    let filter = std::str::from_utf8(reader.take(bytes)?)
-        .ok()
-        .filter(|_| (1..=STORED_FILTER_BYTES_MAX).contains(&bytes));
-    filter.ok_or(EntryError::Malformed("a consumer has an invalid filter"))
-}
-
+/// The size of the body, or a little more.
 pub(super) const fn body_bytes(open: OpenProducer<'_>) -> usize {
-    // The length of a filter has 2 bytes, and a position has 8.
+    // The header of a binding has at most 4 bytes, and a position has 8.
     let rest = match (open.consumer, open.service) {
-        (Some(_), _) if !open.filter.is_empty() => 2 + open.filter.len(),
+        (Some(_), _) if !open.binding.is_none() => 4 + open.binding.text_bytes(),
         (Some(_), _) if !open.passing.is_none() => 8 + Passing::BYTES,
         (Some(_), _) => 8,
         (None, Some(_)) => LogStart::BYTES,
@@ -121,7 +118,8 @@ pub(super) const fn body_bytes(open: OpenProducer<'_>) -> usize {
 pub(super) fn encode_body(out: &mut Vec<u8>, open: OpenProducer<'_>) {
     assert!(open.name.len() <= 255, "the name must be valid");
     let kind = match open.consumer {
-        Some(_) if !open.filter.is_empty() => FILTERED_CONSUMER,
+        Some(_) if open.binding.is_protected => BOUND_CONSUMER,
+        Some(_) if !open.binding.is_none() => FILTERED_CONSUMER,
         Some(_) if !open.passing.is_none() => PASSING_CONSUMER,
         Some(_) => CONSUMER,
         None if open.service.is_some() => SERVICE,
@@ -130,8 +128,8 @@ pub(super) fn encode_body(out: &mut Vec<u8>, open: OpenProducer<'_>) {
     };
     out.put(&OpenProducerHeader { name_bytes: open.name.len() as u8, kind }.encode());
     out.put(open.name.as_bytes());
-    if kind == FILTERED_CONSUMER {
-        put_filter(out, open.filter);
+    if matches!(kind, FILTERED_CONSUMER | BOUND_CONSUMER) {
+        open.binding.encode(out);
     } else if let Some(position) = open.consumer {
         out.put_u64(position.0);
         if kind == PASSING_CONSUMER {

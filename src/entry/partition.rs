@@ -7,16 +7,24 @@ use crate::base::ids::Offset;
 
 /// Number of partitions of a shared consumer. A set of partitions is a `u64`, with bit n for partition n.
 pub const PARTITIONS: usize = 64;
+/// In a retry of a dead letter: the offset of the original event, in decimal digits. The retries of release 0.5 lack it.
+pub const RETRY_ATTRIBUTE: &str = "tercet.retry";
 /// Events with the same value of this attribute belong to the same partition.
 pub const KEY_ATTRIBUTE: &str = "key";
 
-/// The partition of an event.
+/// The partition of an event. A retry belongs to the partition of its original.
 pub fn partition_of<'a>(offset: Offset, attributes: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> usize {
-    let hash = match attributes.into_iter().find(|(name, _)| *name == KEY_ATTRIBUTE) {
-        Some((_, key)) => crc32fast::hash(key),
-        None => crc32fast::hash(&offset.0.to_le_bytes()),
-    };
-    hash as usize % PARTITIONS
+    let mut original = offset.0;
+    for (name, value) in attributes {
+        match name {
+            KEY_ATTRIBUTE => return crc32fast::hash(value) as usize % PARTITIONS,
+            RETRY_ATTRIBUTE => {
+                original = str::from_utf8(value).ok().and_then(|it| it.parse().ok()).unwrap_or(original)
+            }
+            _ => {}
+        }
+    }
+    crc32fast::hash(&original.to_le_bytes()) as usize % PARTITIONS
 }
 
 /// The name under which the cluster stores a partition. No other consumer has a `*` in its name.

@@ -15,6 +15,8 @@ pub const ROW_ATTRIBUTE: &str = "tercet.row";
 pub const DEAD_LETTER_ATTRIBUTE: &str = "tercet.dead_letter";
 /// The producer of such events has the consumer's name, and this suffix.
 pub const RETRY_SUFFIX: &str = "/retry";
+/// The leader accepts a row with this attribute in the state of a consumer. It first ends the consumer's epoch.
+pub const CORRECTION_ATTRIBUTE: &str = "tercet.correction";
 pub(super) const AFTER_ATTRIBUTE: &str = "tercet.after";
 pub(super) const AT_ATTRIBUTE: &str = "tercet.at";
 

@@ -6,6 +6,7 @@
 
 use super::advance::POSITION_ATTRIBUTE;
 use super::attributes::{AttributesView, ID_ATTRIBUTE, INPUT_ATTRIBUTE, SUM_ATTRIBUTE, WRITES_ATTRIBUTE};
+use super::dead_letter::RETRIES_PREFIX;
 use super::event::{EventParts, EventView, encode_event};
 use super::partition::KEY_ATTRIBUTE;
 use super::row::{AFTER_ATTRIBUTE, AT_ATTRIBUTE, DueClock, ROW_ATTRIBUTE, RowChange, TimeAttribute};
@@ -91,12 +92,26 @@ pub fn strip_later(topic: &str) -> &str {
     topic.trim_start_matches(LATER_PREFIX)
 }
 
-/// Whether a filter with this prefix selects the topic. `t*` selects no table of timers, because it would show their events early, and
-/// to clients that may not read them.
+/// Whether the topic is one of the cluster's own tables: that of a topic's timers, or of a consumer's retries. A reader gets such a topic
+/// only if its filter begins with the same prefix. Otherwise it would see delayed events early.
+#[inline]
+pub fn is_internal_topic(topic: &str) -> bool {
+    // Each delivered event passes here, and its first byte nearly always decides.
+    topic.as_bytes().first() == Some(&b't') && has_internal_prefix(topic)
+}
+
+#[inline(never)]
+fn has_internal_prefix(topic: &str) -> bool {
+    topic.starts_with(LATER_PREFIX) || topic.starts_with(RETRIES_PREFIX)
+}
+
+/// Whether a pattern with this prefix matches the topic. `t*` matches no internal topic, because it would show their events to clients
+/// that may not read them. `*` does, because permissions and rules need a pattern for everything.
 #[inline]
 pub fn matches_prefix(topic: &str, prefix: &str) -> bool {
+    const _: () = assert!(LATER_PREFIX.len() == RETRIES_PREFIX.len());
     topic.starts_with(prefix)
-        && (!(1..LATER_PREFIX.len()).contains(&prefix.len()) || !topic.starts_with(LATER_PREFIX))
+        && !(is_internal_topic(topic) && (1..LATER_PREFIX.len()).contains(&prefix.len()))
 }
 
 /// The topic of the delayed events that wait in this table.
@@ -105,17 +120,17 @@ pub fn target_topic(table: &str) -> Option<&str> {
 }
 
 impl RowChange<'_> {
-    /// Whether this is a put with the attribute of a due time. A copy of such a put loses the time.
-    pub(crate) const fn is_timed_put(&self) -> bool {
-        self.time.is_some() && self.value.is_some()
+    /// The due time that a put had for its first producer. The copy of such a put needs the time again.
+    pub fn copied_time(&self) -> Option<RowTime> {
+        let TimeAttribute { clock, value } = self.time.filter(|_| self.value.is_some())?;
+        let (ns, _) = str::from_utf8(value).ok()?.split_once(' ')?;
+        Some(RowTime { clock, ns: ns.parse().ok()? })
     }
 
     /// The due time of a put that this producer has written.
     pub fn time_of(&self, producer: &str) -> Option<RowTime> {
-        let TimeAttribute { clock, value } = self.time.filter(|_| self.value.is_some())?;
-        let (ns, _) = str::from_utf8(value).ok()?.split_once(' ')?;
-        let time = RowTime { clock, ns: ns.parse().ok()? };
-        (time.to_value(producer).as_bytes() == value).then_some(time)
+        let value = self.time?.value;
+        self.copied_time().filter(|time| time.to_value(producer).as_bytes() == value)
     }
 }
 

@@ -209,11 +209,11 @@ proptest! {
     ) {
         let noop = Entry::decode(encode_noop(&context).bytes()).unwrap();
         assert_header(noop.header(), &context);
-        let given = OpenProducer { name: &name, is_anonymous, consumer: None, filter: "", passing: Default::default(), service: None };
+        let given = OpenProducer { name: &name, is_anonymous, consumer: None, binding: super::Binding::NONE, passing: Default::default(), service: None };
         let open = Entry::decode(encode_open_producer(&context, given).unwrap().bytes()).unwrap();
         assert_header(open.header(), &context);
         prop_assert_eq!(open.open_producer().unwrap(), given);
-        let given = OpenProducer { name: &name, is_anonymous: false, consumer: Some(Offset(position)), filter: "", passing: Default::default(), service: None };
+        let given = OpenProducer { name: &name, is_anonymous: false, consumer: Some(Offset(position)), binding: super::Binding::NONE, passing: Default::default(), service: None };
         let open = Entry::decode(encode_open_producer(&context, given).unwrap().bytes()).unwrap();
         prop_assert_eq!(open.open_producer().unwrap(), given);
         let to = ConsumerPosition { id: ProducerId(id), epoch: Epoch(epoch), position: Offset(id), attempts };

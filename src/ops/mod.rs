@@ -1,3 +1,4 @@
 //! Operations that the commands and `tercet web` share. They return data, and print nothing.
 
 pub mod import;
+pub mod retry;

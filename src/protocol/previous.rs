@@ -3,28 +3,27 @@
 //! A rolling upgrade mixes two releases, so nodes and clients speak both protocols. If they handled both forms of a message, each release
 //! would add cases to all of them. So they know only today's messages, and this file converts at the socket, in both directions.
 //!
-//! Release 0.5 has several messages for one job. It knows no jumps of the offsets, no sums, no rules for ids, and no entries with more
-//! than 64 events. All other messages have the same bytes in both protocols. The next release empties this file (see `CONTRIBUTING.md`).
+//! Release 0.5 has several messages for one job. It knows no jumps of the offsets, no sums, no rules for ids, no protected
+//! bindings, and no entries with more than 64 events. All other messages have the same bytes in both protocols. The next release empties this file (see `CONTRIBUTING.md`).
 
 use super::archive::ArchiveAnswer;
 use super::client::{
-    ADDRESS_BYTES_MAX, AckKind, ClientMessage, FILTER_BYTES_MAX, IdsChange, Opening, ProducerOpened,
-    PublishErrorCode, ReadKind, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom, SubscribeMode,
-    SubscriptionError, SubscriptionErrorCode, TableRead,
+    ADDRESS_BYTES_MAX, AckKind, ClientMessage, ConsumerOpened, FILTER_BYTES_MAX, IdsChange, Opening,
+    ProducerOpened, PublishErrorCode, ReadKind, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom,
+    SubscribeMode, SubscriptionError, SubscriptionErrorCode, TableRead,
 };
 use super::frame::{
     Fields, Frame, FrameWriter, Protocol, ProtocolError, Variants, wire_enum, wire_messages, wire_struct,
 };
 use crate::base::ids::{Epoch, GroupId, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::{
-    BATCH_EVENTS_MAX, KEY_BYTES_MAX, PREVIOUS_RELEASE, PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX, WRITES_MAX,
+    BATCH_EVENTS_MAX, KEY_BYTES_MAX, PREVIOUS_RELEASE, PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX,
 };
-use crate::entry::Passing;
-use crate::entry::Span;
+use crate::entry::{Passing, Replay, Span};
 
 mod kind {
     pub use crate::protocol::frame::kind::{
-        ADD_MEMBER, OPEN_CONSUMER, OPEN_PRODUCER, PRODUCER_OPENED, READ_TABLE, SUBSCRIBE,
+        ADD_MEMBER, CONSUMER_OPENED, OPEN_CONSUMER, OPEN_PRODUCER, PRODUCER_OPENED, READ_TABLE, SUBSCRIBE,
     };
 
     pub const OPEN_ANONYMOUS_PRODUCER: u8 = 0x4a;
@@ -83,6 +82,14 @@ wire_messages! {
     /// A reply as release 0.5 encodes it.
     enum Reply {
         PRODUCER_OPENED => ProducerOpened { request_id: u64, producer_id: ProducerId, epoch: Epoch, next_sequence: Sequence },
+        CONSUMER_OPENED => ConsumerOpened {
+            request_id: u64,
+            producer_id: ProducerId,
+            epoch: Epoch,
+            next_sequence: Sequence,
+            position: Offset,
+            attempts: u32,
+        },
     }
 }
 
@@ -139,8 +146,8 @@ impl<'a> Request<'a> {
                 let start = Start { subscription, from, credit_bytes, filter };
                 match mode {
                     SubscribeMode::Complete => Self::Subscribe(start),
-                    SubscribeMode::Stored { passing, passes_timers } => {
-                        Self::SubscribeStored { start, passing, passes_timers }
+                    SubscribeMode::Stored { passing } => {
+                        Self::SubscribeStored { start, passing, passes_timers: matches!(filter, "" | "*") }
                     }
                     SubscribeMode::Keys { prefix } => Self::SubscribeKeys { start, prefix },
                 }
@@ -150,7 +157,7 @@ impl<'a> Request<'a> {
                 if is_standby { Self::AddStandby(member) } else { Self::AddMember(member) }
             }
             ClientMessage::OpenConsumer { request_id, name, opening } => {
-                Self::of_opening(Consumer { request_id, name }, opening)
+                Self::of_opening(Consumer { request_id, name }, opening)?
             }
             ClientMessage::ChangeIds {
                 request_id,
@@ -160,8 +167,9 @@ impl<'a> Request<'a> {
         })
     }
 
-    fn of_opening(consumer: Consumer<'a>, opening: Opening<'a>) -> Self {
-        match opening {
+    fn of_opening(consumer: Consumer<'a>, opening: Opening<'a>) -> Option<Self> {
+        Some(match opening {
+            Opening::Rewind { .. } | Opening::Rebind { .. } => return None,
             Opening::Continue { filter, table: "" } => Self::OpenWithFilter { consumer, filter },
             Opening::Continue { filter, table } => Self::OpenWithState { consumer, filter, table },
             // Release 0.5 takes its plain reset to offset zero for no reset at all. It refuses the other form, as today's nodes do.
@@ -180,7 +188,7 @@ impl<'a> Request<'a> {
             Opening::Create { position, passing, is_shared, filter, table } => {
                 Self::PlaceConsumer { consumer, position, passing, is_new: true, is_shared, filter, table }
             }
-        }
+        })
     }
 
     fn into_message(self) -> ClientMessage<'a> {
@@ -208,8 +216,8 @@ impl<'a> Request<'a> {
             }
             Self::Subscribe(start) => subscribe(start, SubscribeMode::Complete),
             Self::SubscribeKeys { start, prefix } => subscribe(start, SubscribeMode::Keys { prefix }),
-            Self::SubscribeStored { start, passing, passes_timers } => {
-                subscribe(start, SubscribeMode::Stored { passing, passes_timers })
+            Self::SubscribeStored { start, passing, .. } => {
+                subscribe(start, SubscribeMode::Stored { passing })
             }
             Self::AddMember(member) => add(member, false),
             Self::AddStandby(member) => add(member, true),
@@ -242,6 +250,34 @@ impl<'a> Request<'a> {
     }
 }
 
+impl Reply {
+    fn into_message(self) -> ServerMessage<'static> {
+        match self {
+            Self::ProducerOpened { request_id, producer_id, epoch, next_sequence } => {
+                ServerMessage::ProducerOpened(ProducerOpened {
+                    request_id,
+                    producer_id,
+                    epoch,
+                    next_sequence,
+                    marks: Vec::new(),
+                })
+            }
+            Self::ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts } => {
+                let replay = Replay::default();
+                ServerMessage::ConsumerOpened(ConsumerOpened {
+                    request_id,
+                    producer_id,
+                    epoch,
+                    next_sequence,
+                    position,
+                    attempts,
+                    replay,
+                })
+            }
+        }
+    }
+}
+
 impl Protocol {
     /// Appends a client's message as one frame of this protocol.
     ///
@@ -264,6 +300,10 @@ impl Protocol {
             {
                 "rules for ids"
             }
+            ClientMessage::GetBinding { .. }
+            | ClientMessage::OpenConsumer {
+                opening: Opening::Rewind { .. } | Opening::Rebind { .. }, ..
+            } => "retries, and changes of a consumer's topics or state,",
             ClientMessage::Advance(advance) if usize::from(advance.event_count) > BATCH_EVENTS_MAX => {
                 "events with more than 64 outputs"
             }
@@ -276,12 +316,26 @@ impl Protocol {
 
     /// Appends a node's message as one frame of this protocol.
     pub fn encode_reply(self, message: &ServerMessage<'_>, group: GroupId, out: &mut Vec<u8>) {
-        let opened = match message {
-            ServerMessage::ProducerOpened(opened) if self == Self::Previous => opened,
+        let reply = match *message {
+            _ if self != Self::Previous => return message.encode(group, out),
+            ServerMessage::ProducerOpened(ProducerOpened {
+                request_id,
+                producer_id,
+                epoch,
+                next_sequence,
+                ..
+            }) => Reply::ProducerOpened { request_id, producer_id, epoch, next_sequence },
+            ServerMessage::ConsumerOpened(ConsumerOpened {
+                request_id,
+                producer_id,
+                epoch,
+                next_sequence,
+                position,
+                attempts,
+                ..
+            }) => Reply::ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts },
             _ => return message.encode(group, out),
         };
-        let ProducerOpened { request_id, producer_id, epoch, next_sequence, .. } = *opened;
-        let reply = Reply::ProducerOpened { request_id, producer_id, epoch, next_sequence };
         let mut frame = FrameWriter::begin(out, reply.wire_code(), group);
         reply.put_fields(&mut frame);
         frame.finish();
@@ -290,15 +344,13 @@ impl Protocol {
     /// Decodes a node's message from a frame of this protocol.
     #[inline]
     pub fn decode_reply(self, frame: Frame<'_>) -> Result<ServerMessage<'_>, ProtocolError> {
-        if self == Self::Previous && frame.header.kind == kind::PRODUCER_OPENED {
+        if self == Self::Previous
+            && matches!(frame.header.kind, kind::PRODUCER_OPENED | kind::CONSUMER_OPENED)
+        {
             let mut f = Fields::without_tail(&frame)?;
-            if let Some(Reply::ProducerOpened { request_id, producer_id, epoch, next_sequence }) =
-                Reply::read_fields(frame.header.kind, &mut f)?
-            {
+            if let Some(reply) = Reply::read_fields(frame.header.kind, &mut f)? {
                 f.finish()?;
-                let opened =
-                    ProducerOpened { request_id, producer_id, epoch, next_sequence, marks: Vec::new() };
-                return Ok(ServerMessage::ProducerOpened(opened));
+                return Ok(reply.into_message());
             }
         }
         ServerMessage::decode(frame)
@@ -319,9 +371,15 @@ impl Protocol {
         }
     }
 
-    /// The largest entry that a subscriber can decode. It gets the events of a larger one in runs.
-    pub const fn entry_events_max(self) -> usize {
-        if matches!(self, Self::Previous) { BATCH_EVENTS_MAX } else { WRITES_MAX }
+    /// Whether a client knows that a retry is only for one consumer. One of release 0.5 gets no retry, and may publish none.
+    pub const fn knows_retries(self) -> bool {
+        !matches!(self, Self::Previous)
+    }
+
+    /// Whether a subscriber can get whole entries. One of release 0.5 can't decode large entries, and would not skip the events that are
+    /// not for it. So it gets runs of the selected events.
+    pub const fn takes_entries(self) -> bool {
+        !matches!(self, Self::Previous)
     }
 
     /// The reply to a question about the stored events, if its offset follows lost ones.

@@ -18,7 +18,7 @@ use crate::agent::service::{AppliedOutputs, Input, Machine, ServicePlan, StateMa
 use crate::base::ids::Sequence;
 use crate::base::service::ServiceKind;
 use crate::client::{Outputs, StoredEvent, check_service_name};
-use crate::entry::EventView;
+use crate::entry::{EventView, RETRIES_PREFIX, Retry};
 use crate::node::NodeBuilder;
 
 /// Writes a copy of a [`Service`]'s state.
@@ -161,8 +161,11 @@ impl<S: Service> Adapter<S> {
 
 impl<S: Service> StateMachine for Adapter<S> {
     fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> AppliedOutputs {
-        let Input { entry, offset, producer, ref event } = *input;
-        if event.is_timer_row() {
+        let Input { entry, offset, producer, ref event, is_replayed } = *input;
+        // An older retry was for an earlier service with this name. This one has got the original.
+        let is_for_another = Retry::find(producer, event.attributes)
+            .is_some_and(|retry| retry.consumer != &*self.name || is_replayed);
+        if event.is_timer_row() || event.topic.starts_with(RETRIES_PREFIX) || is_for_another {
             return AppliedOutputs::default();
         }
         let place =

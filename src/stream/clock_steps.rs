@@ -2,7 +2,7 @@
 //!
 //! A search by time assumes that the times in the log don't decrease. They do decrease if a leader's clock was ahead and was
 //! corrected, or if it was behind. Nobody can tell afterwards which of the two times was right. So the cluster remembers each step
-//! back, and a reader whose start or end lies within one gets a warning.
+//! back, and a reader whose start or end lies within one gets an error.
 //!
 //! The steps are in memory, beside the producers' table, and checkpoints store them. Only applied entries add steps.
 
@@ -10,7 +10,7 @@ use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::Offset;
 use crate::base::layout::{LayoutError, layout};
 
-/// Beyond this number, the two oldest steps are merged. Readers then get more warnings than needed, but never fewer.
+/// Beyond this number, the two oldest steps are merged. Readers then get more errors than needed, but never fewer.
 const STEPS_MAX: usize = 32;
 
 layout! {

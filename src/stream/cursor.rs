@@ -43,7 +43,7 @@ impl Cursor {
         header.kind != EntryKind::Events || header.next_offset() <= self.next_offset
     }
 
-    /// True if the entry contains at least one matching event.
+    /// False if the entry has no matching event. For all topics, no event is checked, because nearly each one matches.
     pub fn wants(&self, entry: &EntryView<'_>) -> Result<bool, EntryError> {
         if self.can_skip(entry.header()) {
             return Ok(false);
@@ -82,7 +82,7 @@ impl<'e> Iterator for Matches<'_, 'e> {
             let prefix = &cursor.key_prefix;
             let has_key = || event.attributes.get(KEY_ATTRIBUTE).is_some_and(|key| key.starts_with(prefix));
             *offset >= cursor.next_offset
-                && cursor.filter.matches(event.topic)
+                && cursor.filter.selects(event.topic)
                 && (prefix.is_empty() || has_key())
         };
         events.as_mut()?.find(wanted)

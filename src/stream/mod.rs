@@ -20,6 +20,7 @@
 //! - [`Cursor`] is the position of a subscriber in the committed events.
 
 mod clock_steps;
+mod consumer_state;
 mod cursor;
 mod groups;
 mod ids;
@@ -46,13 +47,14 @@ mod tests_model;
 mod tests_state;
 
 pub use clock_steps::{ClockStep, ClockSteps, StepQuestion};
+pub use consumer_state::{ConsumerState, SavedState};
 pub use cursor::{Cursor, Matches};
 pub use ids::{FullPool, HashedId, IdKey, IdUsage, Original, TopicIds, id_key};
 pub use permissions::{ClientPermissions, Clients};
-pub use producer_table::{BrokenRule, ConsumerState, DispensableCounts, EXPIRED_PER_ENTRY_MAX, SavedState};
+pub use producer_table::{BrokenRule, DispensableCounts, EXPIRED_PER_ENTRY_MAX};
 pub use producers::{
     Admit, Applied, ApplyError, KnownProducer, OpenError, OpenPlan, Opened, Producers, StoredService,
-    TABLES_NAME, join_filter,
+    TABLES_NAME,
 };
 pub use state::{LAYOUTS, StateError};
 pub use term_starts::{TermStart, TermStarts};

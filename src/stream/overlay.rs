@@ -21,7 +21,7 @@ use crate::entry::OpenProducer;
 
 use super::ids::PendingIds;
 use super::log_state::LogState;
-use super::producer_table::Producer;
+use super::producer_table::{Producer, SharedBinding, share};
 use super::runs::Run;
 
 /// A run and the entry that contains it. A run with the offset zero consists of skips.
@@ -73,6 +73,7 @@ pub(super) struct Pending {
     pub(super) is_service: bool,
     /// A consumer that was reset since it was last opened.
     pub(super) is_reset: bool,
+    pub(super) binding: Option<SharedBinding>,
     /// An uncommitted entry deletes the producer.
     pub(super) is_deleted: bool,
     /// The last uncommitted entry that changes the producer.
@@ -116,6 +117,7 @@ impl From<&Producer> for Pending {
             is_consumer: producer.consumer.is_some(),
             is_service: producer.saved_state().is_some(),
             is_reset: producer.consumer.is_some_and(|consumer| consumer.is_reset),
+            binding: producer.binding.clone(),
             is_deleted: false,
             last_index: LogIndex::ZERO,
             runs: VecDeque::new(),
@@ -283,6 +285,9 @@ impl Overlay {
         let pending = self.get_or_insert(id, committed);
         // Only a reset names a position. Zero means that the consumer continues at its stored position.
         pending.is_reset = open.consumer > Some(Offset::ZERO);
+        if !pending.is_reset {
+            pending.binding = share(open.binding);
+        }
         pending.epoch = Epoch(pending.epoch.0.saturating_add(1));
         pending.last_active_ns = log_time_ns;
         pending.last_index = index;
@@ -310,6 +315,7 @@ impl Overlay {
             is_consumer: open.has_position(),
             is_service: open.service.is_some(),
             is_reset: false,
+            binding: share(open.binding),
             is_deleted: false,
             last_index: index,
             runs: VecDeque::new(),

@@ -41,7 +41,7 @@ impl ClientPermissions {
     pub fn may_use(&self, name: &str, producer: &str) -> bool {
         let whole = consumer_of(producer);
         let is_own = whole.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        // `consumer retry` also uses names such as `billing/retry/…`. The permission for `billing/retry` covers them.
+        // Release 0.5 has recorded retries in names such as `billing/retry/…`. `consumer retry` reads and deletes those.
         let retrying =
             producer.rsplit_once('/').map(|(start, _)| start).filter(|start| start.ends_with(RETRY_SUFFIX));
         let is_listed = |name: &str| self.producers.iter().any(|allowed| allowed == name);

@@ -20,15 +20,15 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use super::clock_steps::ClockSteps;
+use super::consumer_state::{ConsumerState, SavedState};
 use super::ids::{IdEvent, IdPlace, IdRow, IdTable, PendingIds};
 use super::log_state::LogState;
 use super::runs::{Run, Runs};
 use super::sums::SequenceSums;
 use super::term_starts::TermStarts;
 use crate::base::checksum::{fold64, hash64};
-use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::base::layout::layout;
-use crate::entry::{AdvanceItem, LogStart, OpenProducer, Passing, StatePart};
+use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use crate::entry::{AdvanceItem, Binding, OpenProducer, Replay, StatePart};
 
 /// Maximum number of producers that are removed or expired per entry, so that a long pause causes no stall. All others
 /// that are due already count as expired.
@@ -50,66 +50,13 @@ pub enum BrokenRule {
     Sequence { found: Sequence, expected: Sequence },
 }
 
-layout! {
-    /// The last valid state of a service. Before its first save, the empty state at its start.
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-    pub struct SavedState {
-        /// The first entry that the state doesn't contain. The log is kept from there on.
-        pub next_index: LogIndex, from 1;
-        /// The entry with its first part. Zero: nothing is saved yet.
-        pub first_part: LogIndex;
-        /// Its size.
-        pub bytes: u64, to COUNTER_MAX;
-    }
-}
-
-/// The additional state of a producer that is a consumer or a service. Such a producer never expires.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub struct ConsumerState {
-    /// The offset of the first event that isn't done. Zero: no position is stored yet.
-    pub position: Offset,
-    /// The stored number of attempts to handle the event at `position`.
-    pub attempts: u32,
-    /// The consumer was reset since it was last opened.
-    pub is_reset: bool,
-    /// The missing events that the consumer skips without an error. They are fixed when it is created or reset.
-    pub passing: Passing,
-    /// The last snapshot, if this is a service. `position` is then the first event that the snapshot doesn't contain.
-    pub service: Option<SavedState>,
-}
-
-impl ConsumerState {
-    fn of_service(start: LogStart) -> Self {
-        let saved = SavedState { next_index: start.index, first_part: LogIndex::ZERO, bytes: 0 };
-        Self { position: start.offset, service: Some(saved), ..Self::default() }
-    }
-
-    /// Opens the consumer again. A `position` above zero resets the consumer; zero keeps its stored position.
-    fn open(&mut self, position: Offset, passing: Passing) {
-        self.is_reset = position > Offset::ZERO;
-        if self.is_reset {
-            self.position = position;
-            self.attempts = 0;
-            self.passing = passing;
-        }
-    }
-
-    /// Within an epoch, a position never moves back: a late copy of an older request changes nothing.
-    const fn advance(&mut self, position: Offset, attempts: u32) {
-        if position.0 >= self.position.0 {
-            self.position = position;
-            self.attempts = attempts;
-        }
-    }
-}
-
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Producer {
     pub(super) name: Arc<str>,
-    /// The hash of the name and the filter.
+    /// The hash of the name and the binding.
     name_hash: u64,
-    /// The topic filter of the program that has opened this consumer last. `None`: not known.
-    pub(super) filter: Option<Arc<str>>,
+    /// The filter and the state of a consumer. `None`: not known.
+    pub(super) binding: Option<SharedBinding>,
     /// Increased each time the name is opened.
     pub(super) epoch: Epoch,
     /// The next sequence; 1 for a new producer.
@@ -134,7 +81,7 @@ impl Producer {
         Self {
             name: Arc::from(name),
             name_hash: hash_name(name, None),
-            filter: None,
+            binding: None,
             epoch,
             next_sequence,
             runs: Runs::default(),
@@ -154,10 +101,24 @@ impl Producer {
         is_named_publisher.then(|| &mut **self.sums.get_or_insert_with(begin))
     }
 
-    /// An empty text means that the filter isn't known.
-    pub(super) fn set_filter(&mut self, filter: &str) {
-        self.filter = (!filter.is_empty()).then(|| filter.into());
-        self.name_hash = hash_name(&self.name, self.filter.as_deref());
+    pub(super) fn set_binding(&mut self, binding: Binding<&str>) {
+        self.binding = share(binding);
+        self.name_hash = hash_name(&self.name, self.binding.as_deref());
+    }
+
+    /// Only these consumers record their replays. Before cluster version 10, the table must equal that of release 0.5.
+    pub(super) fn is_protected(&self) -> bool {
+        self.binding.as_ref().is_some_and(|binding| binding.is_protected)
+    }
+
+    /// `log_end` is the offset of the next event.
+    fn advance_consumer(&mut self, position: Offset, attempts: u32, log_end: Offset) {
+        let records_replays = self.is_protected();
+        let consumer = self.consumer.as_mut().expect("the producer is a consumer");
+        if records_replays && consumer.position == Offset::ZERO {
+            consumer.note_move(position, log_end);
+        }
+        consumer.advance(position, attempts);
     }
 
     /// Whether the leader may delete this publisher to make space: it has used no sequence, or it is anonymous and has expired.
@@ -192,24 +153,26 @@ impl Producer {
         let epoch = u64::from(self.epoch.0) | (u64::from(self.is_anonymous) << 32);
         let words = [epoch, self.next_sequence.0, self.last_active_ns, runs_hash];
         let hash = words.into_iter().fold(fold64(name_hash, id.0), fold64);
-        let Some(ConsumerState { position, attempts, is_reset, passing, service }) = self.consumer else {
+        match &self.consumer {
+            Some(consumer) => consumer.add_to_hash(hash),
             // Both values are zero before cluster version 10, where the hash must equal that of release 0.5.
-            return hash ^ self.sums.as_ref().map_or(0, |sums| sums.latest.sum) ^ self.last_refused.0;
-        };
-        let hash = fold64(fold64(hash, position.0), u64::from(attempts) | (u64::from(is_reset) << 32));
-        // Without `passing`, the hash must equal that of a build which doesn't know this field.
-        let hash = if passing.is_none() {
-            hash
-        } else {
-            fold64(fold64(hash, passing.before.0), passing.rules_index.0)
-        };
-        let Some(SavedState { next_index, first_part, bytes }) = service else { return hash };
-        [next_index.0, first_part.0, bytes].into_iter().fold(hash, fold64)
+            None => hash ^ self.sums.as_ref().map_or(0, |sums| sums.latest.sum) ^ self.last_refused.0,
+        }
     }
 }
 
-fn hash_name(name: &str, filter: Option<&str>) -> u64 {
-    filter.into_iter().fold(hash64(0, name.as_bytes()), |hash, filter| hash64(hash, filter.as_bytes()))
+pub(super) type SharedBinding = Arc<Binding<Box<str>>>;
+
+pub(super) fn share(binding: Binding<&str>) -> Option<SharedBinding> {
+    (!binding.is_none()).then(|| Arc::new(binding.to_owned()))
+}
+
+fn hash_name(name: &str, binding: Option<&Binding<Box<str>>>) -> u64 {
+    let hash = hash64(0, name.as_bytes());
+    binding.map(Binding::borrowed).map_or(hash, |binding| {
+        let flags = u64::from(binding.is_protected) | u64::from(binding.takes_retries) << 1;
+        hash64(hash, binding.to_lines().as_bytes()) ^ flags
+    })
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -419,7 +382,7 @@ impl ProducerTable {
     #[cfg(test)]
     pub(super) fn recompute_checksum(&self) -> u64 {
         self.producers.iter().fold(self.checksum_of_ids_and_tables(), |sum, (id, producer)| {
-            let name_hash = hash_name(&producer.name, producer.filter.as_deref());
+            let name_hash = hash_name(&producer.name, producer.binding.as_deref());
             sum ^ producer.hash_with(*id, name_hash, producer.runs.recompute_hash())
         })
     }
@@ -462,7 +425,7 @@ impl ProducerTable {
             }
             expected = run.end_sequence();
         }
-        let has_sums = self.log_state.has_sums;
+        let LogState { has_sums, next_offset, .. } = self.log_state;
         self.update(id, now_ns, |producer| {
             let last_refused = producer.last_refused;
             if has_sums && let Some(sums) = producer.sums_mut() {
@@ -472,8 +435,8 @@ impl ProducerTable {
                 producer.next_sequence = run.end_sequence();
                 producer.runs.push(run);
             }
-            if let Some(consumer) = &mut producer.consumer {
-                consumer.advance(position(), 0);
+            if producer.consumer.is_some() {
+                producer.advance_consumer(position(), 0, next_offset);
             }
         });
         Ok(())
@@ -497,9 +460,9 @@ impl ProducerTable {
         }
         // Checkpoints allow an empty run only in cluster versions with `ids_max`.
         let marks_start = self.log_state.ids_max.is_some();
-        let has_sums = self.log_state.has_sums;
-        self.update(to.id, now_ns, |producer| match &mut producer.consumer {
-            Some(consumer) => consumer.advance(to.position, to.attempts),
+        let LogState { has_sums, next_offset, .. } = self.log_state;
+        self.update(to.id, now_ns, |producer| match producer.consumer {
+            Some(_) => producer.advance_consumer(to.position, to.attempts, next_offset),
             // A publisher's sequence never moves back.
             None if to.position.0 <= producer.next_sequence.0 => {}
             None => {
@@ -543,15 +506,19 @@ impl ProducerTable {
         if saved.is_some_and(|saved| saved.next_index < last.next_index) {
             let StatePart { next_index, first_part, position: bytes, .. } = *last;
             let service = Some(SavedState { next_index, first_part, bytes });
-            let state = ConsumerState { position: last.next_offset, service, ..ConsumerState::default() };
-            self.update(last.id, now_ns, |producer| producer.consumer = Some(state));
+            self.update(last.id, now_ns, |producer| {
+                let replay = producer.consumer.unwrap_or_default().replay;
+                let position = last.next_offset;
+                producer.consumer =
+                    Some(ConsumerState { position, replay, service, ..ConsumerState::default() });
+            });
         }
     }
 
     /// Opens a producer. A known name gets a new epoch, and a new name gets the id `index_id`. If expired names are kept,
     /// the table is never full, because the leader checks the limits before it appends the entry.
     pub(super) fn open(&mut self, open: OpenProducer<'_>, index_id: ProducerId, now_ns: u64) -> OpenOutcome {
-        let has_sums = self.log_state.has_sums;
+        let LogState { has_sums, next_offset, .. } = self.log_state;
         if let Some(id) = self.id_of(open.name) {
             if self.get(id).is_some_and(|known| self.log_state.is_known(known.last_active_ns)) {
                 self.update(id, now_ns, |producer| {
@@ -560,11 +527,16 @@ impl ProducerTable {
                     if has_sums && let Some(sums) = producer.sums_mut() {
                         sums.note_opening();
                     }
+                    let records_replays = producer.is_protected();
                     if let Some(consumer) = &mut producer.consumer {
-                        consumer.open(open.consumer.unwrap_or_default(), open.passing);
-                        // A reset carries no filter, so the stored filter stays.
+                        consumer.open(
+                            open.consumer.unwrap_or_default(),
+                            open.passing,
+                            records_replays.then_some(next_offset),
+                        );
+                        // A reset carries no binding, so the stored one stays.
                         if !consumer.is_reset {
-                            producer.set_filter(open.filter);
+                            producer.set_binding(open.binding);
                         }
                     }
                 });
@@ -584,8 +556,16 @@ impl ProducerTable {
         if self.log_state.remembers_names() {
             producer.is_anonymous = open.is_anonymous;
             let consumer = open.consumer.map(|_| ConsumerState::default());
-            producer.consumer = consumer.or(open.service.map(ConsumerState::of_service));
-            producer.set_filter(open.filter);
+            let service = open.service.map(|start| {
+                let replay = if has_sums {
+                    Replay { first: start.offset, next: next_offset, ..Replay::default() }
+                } else {
+                    Replay::default()
+                };
+                ConsumerState { replay, ..ConsumerState::of_service(start) }
+            });
+            producer.consumer = consumer.or(service);
+            producer.set_binding(open.binding);
         }
         let is_inserted = self.insert(index_id, producer);
         assert!(is_inserted, "the id is the index of this entry, so it is unique");

@@ -13,10 +13,11 @@
 use thiserror::Error;
 
 use super::clock_steps::{ClockStep, ClockSteps};
+use super::consumer_state::{ConsumerState, SavedState};
 use super::ids::{ChainHeader, IdRow, IdsEnd};
 use super::log_state::{LogState, TablesRow};
 use super::overlay::Overlay;
-use super::producer_table::{ConsumerState, Producer, ProducerTable, SavedState};
+use super::producer_table::{Producer, ProducerTable};
 use super::producers::Producers;
 use super::runs::{Run, Runs};
 use super::sums::SequenceSums;
@@ -25,7 +26,7 @@ use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, LayoutError, layout};
 use crate::base::limits::PRODUCER_RUNS_MAX;
-use crate::entry::{Configuration, Passing, put_filter, read_filter, validate_name};
+use crate::entry::{Binding, Configuration, Passing, Replay, validate_name};
 
 const FLAG_ANONYMOUS: u8 = 1;
 const FLAG_EXPIRED: u8 = 2;
@@ -34,6 +35,7 @@ const FLAG_RESET: u8 = 8;
 const FLAG_SERVICE: u8 = 16;
 const FLAG_FILTER: u8 = 32;
 const FLAG_PASSING: u8 = 64;
+const FLAG_PROTECTED: u8 = 128;
 
 /// For the tables of `docs/internals/PROTOCOL.md`.
 pub const LAYOUTS: &[Layout] = &[
@@ -41,6 +43,7 @@ pub const LAYOUTS: &[Layout] = &[
     ProducerRow::LAYOUT,
     Run::LAYOUT,
     ConsumerRow::LAYOUT,
+    Replay::LAYOUT,
     SavedState::LAYOUT,
     TablesRow::LAYOUT,
     ClockStep::LAYOUT,
@@ -74,7 +77,7 @@ layout! {
         epoch: Epoch, from 1;
         name_bytes: u8, from 1;
         run_count: u8, to PRODUCER_RUNS_MAX;
-        /// 1: anonymous; 2: expired; 4: consumer; 8: consumer whose last opening was a reset; 16: consumer that is a service; 32: consumer with a filter; 64: consumer that passes missing events. 0 where names are not remembered.
+        /// 1: anonymous; 2: expired; 4: consumer; 8: consumer whose last opening was a reset; 16: consumer that is a service; 32: consumer with a filter; 64: consumer that passes missing events; 128: its binding is protected. 0 where names are not remembered.
         flags: u8, reserved 1;
         next_sequence: Sequence;
         /// The log time at which it was last active.
@@ -180,12 +183,17 @@ impl Producers {
             for run in producer.runs.iter() {
                 out.put(&run.encode());
             }
-            if let Some(ConsumerState { position, attempts, passing, service, .. }) = producer.consumer {
+            if let Some(ConsumerState { position, attempts, passing, replay, service, .. }) =
+                producer.consumer
+            {
                 out.put(&ConsumerRow { position, attempts }.encode());
                 service.iter().for_each(|saved| out.put(&saved.encode()));
-                producer.filter.iter().for_each(|filter| put_filter(out, filter));
+                producer.binding.iter().for_each(|binding| binding.borrowed().encode(out));
                 if !passing.is_none() {
                     out.put(&passing.encode());
+                }
+                if self.table().log_state.has_sums {
+                    out.put(&replay.encode());
                 }
             } else if self.table().log_state.has_sums {
                 let has_sums = producer.sums.is_some().into();
@@ -283,7 +291,8 @@ fn flags_of(producer: &Producer) -> u8 {
         (producer.consumer.is_some(), FLAG_CONSUMER),
         (producer.consumer.is_some_and(|consumer| consumer.is_reset), FLAG_RESET),
         (producer.saved_state().is_some(), FLAG_SERVICE),
-        (producer.filter.is_some(), FLAG_FILTER),
+        (producer.binding.is_some(), FLAG_FILTER),
+        (producer.is_protected(), FLAG_PROTECTED),
         (producer.consumer.is_some_and(|consumer| !consumer.passing.is_none()), FLAG_PASSING),
     ];
     flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum()
@@ -294,9 +303,10 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
     let ProducerRow { id, epoch, name_bytes, run_count, flags, next_sequence, last_active_ns } =
         ProducerRow::parse(reader)?;
     let is_expired = flags & FLAG_EXPIRED != 0;
-    // A publisher can have only the two lowest flags: anonymous and expired. A consumer can have only reset, filter and passing
-    // besides its own flag. A service has exactly the flags consumer and service.
-    let is_consumer = flags & !(FLAG_RESET | FLAG_FILTER | FLAG_PASSING) == FLAG_CONSUMER;
+    // A publisher can have only the two lowest flags: anonymous and expired. A consumer can have only reset, filter, passing and
+    // protected besides its own flag. A service has exactly the flags consumer and service.
+    let is_consumer = flags & !(FLAG_RESET | FLAG_FILTER | FLAG_PASSING | FLAG_PROTECTED) == FLAG_CONSUMER
+        && flags & (FLAG_FILTER | FLAG_PROTECTED) != FLAG_PROTECTED;
     let is_valid =
         flags <= FLAG_ANONYMOUS | FLAG_EXPIRED || is_consumer || flags == FLAG_CONSUMER | FLAG_SERVICE;
     if !is_valid || (flags != 0 && !table.log_state.remembers_names()) || (is_expired && run_count > 0) {
@@ -315,16 +325,17 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
         let service = (flags & FLAG_SERVICE != 0).then(|| SavedState::parse(reader)).transpose()?;
         let is_reset = flags & FLAG_RESET != 0;
         if flags & FLAG_FILTER != 0 {
-            producer.set_filter(
-                read_filter(reader).map_err(|_| StateError::Malformed("a consumer has an invalid filter"))?,
-            );
+            let binding = Binding::parse(reader, flags & FLAG_PROTECTED != 0);
+            producer
+                .set_binding(binding.map_err(|_| StateError::Malformed("a consumer has an invalid filter"))?);
         }
         let passing = (flags & FLAG_PASSING != 0).then(|| Passing::parse(reader)).transpose()?;
         if passing.is_some_and(Passing::is_none) {
             return Err(StateError::Malformed("a consumer passes nothing"));
         }
         let passing = passing.unwrap_or(Passing::NONE);
-        producer.consumer = Some(ConsumerState { position, attempts, is_reset, passing, service });
+        let replay = if table.log_state.has_sums { Replay::parse(reader)? } else { Replay::default() };
+        producer.consumer = Some(ConsumerState { position, attempts, is_reset, passing, replay, service });
     } else if table.log_state.has_sums {
         let PublisherRow { last_refused, has_sums } = PublisherRow::parse(reader)?;
         producer.last_refused = last_refused;

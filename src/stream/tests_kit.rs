@@ -102,7 +102,7 @@ impl TestLog {
             name,
             is_anonymous: true,
             consumer: None,
-            filter: "",
+            binding: crate::entry::Binding::NONE,
             passing: Default::default(),
             service: None,
         };
@@ -187,7 +187,7 @@ pub(super) const fn consumer(reset_to: u64) -> OpenProducer<'static> {
         name: CONSUMER,
         is_anonymous: false,
         consumer: Some(Offset(reset_to)),
-        filter: "",
+        binding: crate::entry::Binding::NONE,
         passing: crate::entry::Passing::NONE,
         service: None,
     }

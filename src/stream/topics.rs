@@ -1,4 +1,6 @@
 //! Topic filters such as `orders`, `orders.*` and `*`: parsing, matching and printing. Subscriptions and permissions use them.
+//!
+//! A permission for `*` [matches](TopicFilter::matches) each topic. A reader of `*` [selects](TopicFilter::selects) no internal topic.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,7 +8,7 @@ use std::str::FromStr;
 use thiserror::Error;
 
 use crate::base::limits::FILTERS_MAX;
-use crate::entry::{EntryError, matches_prefix, strip_later, validate_topic};
+use crate::entry::{EntryError, is_internal_topic, matches_prefix, strip_later, validate_topic};
 
 /// Selects one topic, all topics with a prefix, or all topics.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -62,8 +64,10 @@ impl TopicFilter {
 
     /// Combines filters into one filter that matches the topics of each.
     pub fn any_of(mut list: Vec<Self>) -> Self {
+        let is_internal =
+            |part: &Self| matches!(part, Self::Exact(text) | Self::Prefix(text) if is_internal_topic(text));
         match list.len() {
-            _ if list.contains(&Self::All) => Self::All,
+            _ if list.contains(&Self::All) && !list.iter().any(is_internal) => Self::All,
             1 => list.remove(0),
             _ => Self::Any(list.into()),
         }
@@ -102,6 +106,32 @@ impl TopicFilter {
             Self::Prefix(prefix) => matches_prefix(topic, prefix),
             Self::Any(list) => Self::matches_any(list, topic),
         }
+    }
+
+    /// Whether a reader with this filter gets each topic that a reader of `other` gets.
+    pub fn selects_all_of(&self, other: &Self) -> bool {
+        let selects_part = |own: &Self, part: &Self| match (own, part) {
+            (Self::All, Self::Exact(text) | Self::Prefix(text)) => !is_internal_topic(text),
+            _ => own.covers(part),
+        };
+        other.parts().iter().all(|part| self.parts().iter().any(|own| selects_part(own, part)))
+    }
+
+    /// Whether a reader with this filter gets the topic.
+    #[inline]
+    pub fn selects(&self, topic: &str) -> bool {
+        match self {
+            Self::All => !is_internal_topic(topic),
+            Self::Exact(wanted) => **wanted == *topic,
+            Self::Prefix(prefix) => matches_prefix(topic, prefix),
+            Self::Any(list) => Self::selects_any(list, topic),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn selects_any(list: &[Self], topic: &str) -> bool {
+        list.iter().any(|filter| filter.selects(topic))
     }
 
     /// This is a separate, cold function, so that `matches` can be inlined for the usual single filter.

@@ -47,8 +47,8 @@ pub fn open(client: &Cluster) -> Consumer {
     client.consumer("worker", StartAt::Earliest, "jobs").expect("a leader")
 }
 
-/// Opens the name without asking for work, as a Kafka gateway does. It stores no filter and no position.
-pub fn replace(cluster: &TestCluster) {
+/// Opens the name without asking for work, as a Kafka gateway does. It stores no position.
+fn replace(cluster: &TestCluster) {
     let offer = ProtocolOffer::OURS;
     let purpose = Purpose::Publisher;
     let mut frames = Vec::new();
@@ -57,7 +57,7 @@ pub fn replace(cluster: &TestCluster) {
     ClientMessage::OpenConsumer {
         request_id: 1,
         name: "worker",
-        opening: Opening::Continue { filter: "", table: "" },
+        opening: Opening::Continue { filter: "jobs", table: "" },
     }
     .encode(GroupId(0), &mut frames);
     let epoch = || client(cluster).consumer_status("worker").expect("a leader").epoch;

@@ -47,7 +47,7 @@ const RULES: &[(&str, &[&str])] = &[
         "backup",
         &["base", "entry", "raft", "stream", "log", "protocol", "archive", "config", "client", "node"],
     ),
-    ("ops", &["base", "entry", "client"]),
+    ("ops", &["base", "entry", "stream", "archive", "client"]),
     ("service", &["base", "entry", "tables", "agent", "client", "node"]),
     (
         "cli",

@@ -2,12 +2,14 @@
 //! Cargo and a shell.
 
 mod batches;
+mod bindings;
 #[path = "../certificates/mod.rs"]
 mod certificates;
 #[path = "../cluster/mod.rs"]
 mod cluster;
 mod commands;
 mod consumers;
+mod endings;
 #[path = "../files/mod.rs"]
 mod files;
 mod layers;
@@ -16,6 +18,7 @@ mod layers;
 #[path = "../../tools/examples/ledger.rs"]
 mod ledger;
 mod losses;
+mod retries;
 mod selections;
 mod service_script;
 mod service_tests;

@@ -33,7 +33,7 @@ fn several_filters_keep_the_order_of_the_log() {
 
     let longest: Vec<String> = (0..33).map(|number| format!("{number:0255}*")).collect();
     let longest: Vec<&str> = longest.iter().map(String::as_str).collect();
-    client.consumer_of("long", StartAt::Earliest, &longest[..32]).expect("32 filters");
+    client.subscribe_to(StartAt::Earliest, &longest[..32]).expect("32 filters");
     for bad in [&longest[..], &[], &["a", "b c"]] {
         assert!(matches!(client.subscribe_to(StartAt::Earliest, bad), Err(Error::BadName(_))));
     }

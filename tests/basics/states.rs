@@ -1,25 +1,25 @@
-//! Consumers with a state: full tables, batches, other writers, and events that can't use it.
+//! Consumers with a state: full tables, batches, and events that can't use it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tercet::{Change, Cluster, Consumer, Error, Event, Outputs, StartAt};
+use tercet::{Cluster, Consumer, Error, Event, Outputs, StartAt};
 
 use crate::cluster::{LIMIT, TestCluster, run, wait_for};
 use crate::consumers::{client, publish, read};
 
-fn open(client: &Cluster) -> Consumer {
+pub fn open(client: &Cluster) -> Consumer {
     let totals = client.table("totals").expect("a name");
     totals.consumer("adder", StartAt::Earliest, &["jobs"]).expect("a leader")
 }
 
 /// Adds a letter to the row, and returns the length before.
-fn add(outputs: &mut Outputs, key: &[u8]) -> Result<usize, Error> {
+pub fn add(outputs: &mut Outputs, key: &[u8]) -> Result<usize, Error> {
     let value = outputs.get("totals", key)?.unwrap_or_default();
     outputs.put("totals", key, [&value[..], b"x"].concat()).map(|()| value.len())
 }
 
-fn total(client: &Cluster, key: &str) -> usize {
+pub fn total(client: &Cluster, key: &str) -> usize {
     let row = client.table("totals").and_then(|mut totals| totals.get(key)).expect("a leader");
     row.map_or(0, |row| row.value.len())
 }
@@ -98,54 +98,6 @@ fn event_of_a_batch_sees_only_earlier_puts() {
 }
 
 #[test]
-fn new_leader_warns_before_the_consumer_asks() {
-    let cluster = TestCluster::start(3);
-    let client = client(&cluster);
-    publish(&client, "p", "jobs", &["a"]);
-    let mut consumer = open(&client);
-    let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("a job");
-    add(&mut outputs, b"a").expect("a leader");
-    consumer.commit(outputs).and_then(|()| consumer.flush()).expect("a leader");
-    let next = &cluster.nodes[(cluster.leader() + 1) % 3];
-    client.transfer_leadership(next.id).expect("a healthy cluster");
-    client.table("totals").and_then(|mut totals| totals.put("a", "xxx")).expect("a leader");
-    next.wait_log("which is the state of the consumer 'adder'");
-}
-
-#[test]
-fn leader_warns_for_a_consumer_that_never_reads() {
-    let cluster = TestCluster::start(1);
-    let client = client(&cluster);
-    client.table("other").and_then(|mut other| other.put("a", "x")).expect("a leader");
-    let _consumer = open(&client);
-    client.table("totals").and_then(|mut totals| totals.put("a", "x")).expect("a leader");
-    cluster.nodes[0].wait_log("which is the state of the consumer 'adder'");
-}
-
-#[test]
-fn write_during_a_stop_hides_no_later_warning() {
-    let cluster = TestCluster::start(1);
-    let client = client(&cluster);
-    let write_as = |name: &str| {
-        let mut publisher = client.publisher(name).expect("a leader");
-        publisher.put("totals", "a", "x").expect("a row");
-        publisher.flush().expect("a leader");
-    };
-    drop(open(&client));
-    write_as("during-stop");
-    let _other = client.consumer("other", StartAt::Earliest, "jobs").expect("a leader");
-    write_as("repeated");
-    let _consumer = open(&client);
-    write_as("after-start");
-    let log = cluster.nodes[0].wait_log("'after-start' writes the table 'totals'");
-    assert!(log.contains("'during-stop' writes the table 'totals'"), "{log}");
-    assert!(
-        !log.contains("'repeated'"),
-        "only the start of the table's consumer ends the quiet minute: {log}"
-    );
-}
-
-#[test]
 fn rows_can_expire_only_while_their_table_is_no_state() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);
@@ -155,52 +107,11 @@ fn rows_can_expire_only_while_their_table_is_no_state() {
     drop(open(&client));
     let refused = put().expect_code(2).stderr;
     assert!(refused.contains("can't expire, because it is the state of the consumer 'adder'"), "{refused}");
-    client.delete_consumer("adder").expect("a leader");
+    run(&["consumer", "delete", "adder", "--force", "--servers", &servers]).expect_code(0);
     put().expect_code(0);
-
-    drop(open(&client));
-    put().expect_code(2);
-    // This opening replaces the stored state with none.
-    drop(client.consumer("adder", StartAt::Earliest, "jobs").expect("a leader"));
-    put().expect_code(0);
-}
-
-#[test]
-fn publisher_with_a_shared_consumers_name_is_another_writer() {
-    let cluster = TestCluster::start(1);
-    let client = client(&cluster);
-    publish(&client, "p", "jobs", &["a"]);
-    let totals = client.table("totals").expect("a name");
-    let mut worker = totals.shared_consumer("adder", StartAt::Earliest, &["jobs"]).expect("a leader");
-    let (_, outputs) = worker.begin(LIMIT).expect("a leader").expect("a job");
-    worker.commit(outputs).and_then(|()| worker.flush()).expect("a leader");
-    let mut publisher = client.publisher("adder").expect("a leader");
-    publisher.put("totals", "a", "x").expect("a row");
-    publisher.flush().expect("a leader");
-    cluster.nodes[0].wait_log("'adder' writes the table 'totals'");
-}
-
-#[test]
-fn row_that_another_program_deletes_is_forgotten() {
-    let cluster = TestCluster::start(1);
-    let client = client(&cluster);
-    publish(&client, "p", "jobs", &["a"; 4]);
-    let mut consumer = open(&client);
-    let mut handle = || {
-        let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("a job");
-        let seen = add(&mut outputs, b"a").expect("a leader");
-        consumer.commit(outputs).and_then(|()| consumer.flush()).expect("a leader");
-        seen
-    };
-    assert_eq!([handle(), handle()], [0, 1]);
-    let offset = client.table("totals").and_then(|mut totals| totals.delete("a")).expect("a leader");
-    std::thread::sleep(Duration::from_secs(1));
-    assert_eq!([handle(), handle()], [0, 1]);
-    cluster.nodes[0].wait_log("which is the state of the consumer 'adder'");
-    let mut changes = client.subscribe(StartAt::Offset(offset), "").expect("a node");
-    let mut next = || changes.next(LIMIT).expect("a node").and_then(|event| event.change());
-    assert_eq!(next(), Some(Change::Delete { key: b"a".to_vec(), offset }));
-    assert!(matches!(next(), Some(Change::Put(row)) if row.value == b"x"));
+    let opened =
+        client.table("totals").and_then(|totals| totals.consumer("adder", StartAt::Earliest, &["jobs"]));
+    assert!(opened.is_err_and(|error| error.to_string().contains("expire")));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use tercet::{Cluster, Event, StartAt};
 
-use crate::cluster::{LIMIT, TestCluster, wait_for};
-use crate::consumers::{client, open, publish, replace};
+use crate::cluster::{LIMIT, TestCluster, run};
+use crate::consumers::{client, open, publish};
 
 fn has_waiting(client: &Cluster) -> Option<bool> {
     client.consumer_status("worker").expect("a leader").time_waiting.map(|time| !time.is_zero())
@@ -31,11 +31,9 @@ fn only_events_of_its_topics_wait() {
         client.reset_consumer("worker", start).expect("a leader");
         assert_eq!(has_waiting(&client), Some(expected));
     }
-    drop(client.consumer("worker", StartAt::Earliest, "nothing").expect("a leader"));
+    run(&["consumer", "reset", "worker", "--topic", "nothing", "--servers", &cluster.servers()])
+        .expect_code(0);
     assert_eq!(has_waiting(&client), Some(false));
-    // A program whose filter is unknown may read other topics.
-    replace(&cluster);
-    wait_for("the end of the stored filter", || has_waiting(&client).is_none().then_some(()));
 }
 
 #[test]

@@ -152,18 +152,14 @@ class Driver:
         self.drop("subscriber")
         self.subscriber = self.cluster.subscribe(filter.decode(), start=start.decode())
 
-    def do_reader(self, name: bytes, start: bytes, end: bytes, *filters: bytes) -> str:
+    def do_reader(self, name: bytes, start: bytes, end: bytes, *filters: bytes) -> None:
         self.do_close_reader()
         topics = [part.decode() for part in filters]
-        is_strict = start.startswith(b"@")
         if name:
-            self.consumer = self.cluster.consumer(name.decode(), topics, start=parse_start(start), strict=is_strict)
-            return "ok"
+            self.consumer = self.cluster.consumer(name.decode(), topics, start=parse_start(start))
+            return
         until = None if end == b"end" else parse_place(end)
-        self.subscriber = self.cluster.subscribe(
-            topics, start=parse_start(start), strict=is_strict, until=until, until_end=until is None
-        )
-        return f"ok {self.subscriber.is_start_deleted:d}"
+        self.subscriber = self.cluster.subscribe(topics, start=parse_start(start), until=until, until_end=until is None)
 
     def do_close_reader(self) -> None:
         for client in ["subscriber", "outputs", "consumer"]:

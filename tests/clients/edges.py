@@ -234,17 +234,14 @@ class Selections(unittest.TestCase):
         for subscriber in subscribers:
             self.assertEqual([event.body for event in subscriber], [b"1", b"3"])
 
-    def test_deleted_time_is_reported(self) -> None:
+    def test_deleted_time_is_an_error(self) -> None:
         early = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
-        with self.assertLogs("tercet") as logs:
-            self.assertTrue(TRIMMED.subscribe("none", start=early).is_start_deleted)
-        self.assertIn("retention has deleted", logs.output[0])
         self.assertFalse(CLUSTER.subscribe("none", start=early, strict=True).is_start_deleted)
-        self.assertRaises(tercet.NotFound, TRIMMED.subscribe, start=early, strict=True)
-        self.assertRaises(tercet.NotFound, TRIMMED.offset_at, early, strict=True)
-        self.assertRaises(tercet.NotFound, TRIMMED.consumer, "c", start=early, strict=True)
+        self.assertRaises(tercet.NotFound, TRIMMED.subscribe, start=early)
+        self.assertRaises(tercet.NotFound, TRIMMED.offset_at, early)
+        self.assertRaises(tercet.NotFound, TRIMMED.consumer, "c", start=early)
         TRIMMED.consumer("c", start="latest").close()
-        TRIMMED.consumer("c", start=early, strict=True).close()
+        TRIMMED.consumer("c", start=early).close()
 
 
 class SendMany(unittest.TestCase):
@@ -375,23 +372,15 @@ class Consumers(unittest.TestCase):
                 publisher.delete("counts", "b")
 
         for write in (lambda: CLUSTER.table("counts").delete("b"), delete_with_publisher):
-            with self.assertLogs("tercet") as logs:
-                write()
-                CLUSTER.last_offset()
-            self.assertIn("the state of the consumer 'counter'", logs.output[0])
+            self.assertRaisesRegex(tercet.Error, "the state of the consumer 'counter'", write)
         changes = [event.change for event in CLUSTER.subscribe("counts", until_end=True)]
-        self.assertEqual(
-            [(change.kind, change.key, change.value) for change in changes if change][2:4],
-            [("put", b"a", b"xx"), ("delete", b"b", b"")],
-        )
+        self.assertEqual([(it.kind, it.key, it.value) for it in changes if it][2:], [("put", b"a", b"xx")])
+        self.assertRaises(tercet.Refused, CLUSTER.consumer, "counter-2", "counted", state="counts")
+        self.assertRaisesRegex(tercet.Error, "twice", CLUSTER.reset_consumer, "counter", "earliest")
+        self.assertRaisesRegex(tercet.Error, "twice", CLUSTER.delete_consumer, "counter")
         with self.assertLogs("tercet") as logs:
-            CLUSTER.consumer("counter-2", ["counted", ""], state="counts").close()
+            CLUSTER.consumer("counter-2", ["counted", ""]).close()
         self.assertIn("an empty filter stands beside 'counted'", logs.output[0])
-        self.assertRegex(logs.output[-1], "'counter-2' is new .* 'counts' has rows already")
-        with self.assertLogs("tercet") as logs:
-            CLUSTER.reset_consumer("counter-2", "earliest")
-            CLUSTER.delete_consumer("counter-2")
-        self.assertEqual("".join(logs.output).count("state in the table 'counts' stays"), 2)
 
     def test_new_consumer_of_a_table_warns_after_retention(self) -> None:
         TRIMMED.table("limits").put("alice", "5")
@@ -399,7 +388,7 @@ class Consumers(unittest.TestCase):
             TRIMMED.consumer("checker", "limits").close()
         self.assertRegex(logs.output[0], "the table 'limits'.*`watch`")
         start = datetime.datetime(2020, 2, 29, 12, tzinfo=datetime.UTC)
-        self.assertRaisesRegex(tercet.NotFound, "2020-02-29T12:00:00Z", TRIMMED.subscribe, start=start, strict=True)
+        self.assertRaisesRegex(tercet.NotFound, "2020-02-29T12:00:00Z", TRIMMED.subscribe, start=start)
 
     def test_close_logs_its_warning_at_once(self) -> None:
         publish("closing", "1")
@@ -653,9 +642,8 @@ class Tables(unittest.TestCase):
         self.assertRaisesRegex(tercet.BadInput, "another key", table.put, "b", "2", if_row=row)
         table.put("a", "2", if_row=row)
         self.assertRaises(tercet.Conflict, table.delete, "a", if_row=row)
-        with self.assertWarnsRegex(UserWarning, "use `if_row=row`"):
-            table.put("a", "3", if_offset=None)
-        self.assertEqual([row.value for row in table.list()], [b"3"])
+        self.assertRaisesRegex(tercet.BadInput, "if_row", table.put, "a", "3", if_offset=None)
+        self.assertEqual([row.value for row in table.list()], [b"2"])
 
     def test_forked_child_can_use_the_table(self) -> None:
         table = CLUSTER.table("forked")
@@ -741,7 +729,7 @@ class Time(unittest.TestCase):
                 self.assertRaises(tercet.BadInput, publisher.publish_later, "timed", "", **bad)
         self.assertEqual([timer.name for timer in CLUSTER.timers("timed")], [b"c", b"a"])
         self.assertEqual([copy.copy(timer).key for timer in CLUSTER.timers("timed")], [b"cc", b"aa"])
-        rows = [event.topic for event in CLUSTER.subscribe(until_end=True) if event.is_timer_row]
+        rows = [event.topic for event in CLUSTER.subscribe("tercet.later.*", until_end=True) if event.is_timer_row]
         self.assertEqual(rows, ["tercet.later.timed"] * 4)
         self.assertEqual([CLUSTER.cancel_timer("timed", name) for name in "abc"], [True, False, True])
 

@@ -66,9 +66,8 @@
 //! `EVENT…` stands for the fields `TOPIC BODY PRIORITY TIMESTAMP`, and then a name and a value for each attribute. The timestamp 0 means
 //! now. `event …` has the fields `OFFSET SEQUENCE TIMESTAMP PRIORITY TOPIC PRODUCER BODY`, and then the attributes.
 //!
-//! The start of `reader` can also be `@` and a Unix time in nanoseconds, which is strict. Python also takes `~` and a time, which is not,
-//! and its subscriber answers `ok IS_START_DELETED`. The end is `end` for that of the log, an offset, or `@` and a time. For a consumer,
-//! it is empty.
+//! The start of `reader` can also be `@` and a Unix time in nanoseconds.
+//! The end is `end` for that of the log, an offset, or `@` and a time. For a consumer, it is empty.
 //!
 //! `run` calls the consumer's function of this name. Its handler publishes each event again, to `TOPIC` and with nothing but the body.
 //! If the body begins with `bad`, it then fails with the error `bad event`, as usual in the language. With the body `LAST`, it calls the

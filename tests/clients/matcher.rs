@@ -22,6 +22,20 @@ struct Venue {
 }
 
 impl Venue {
+    fn rewind(&self) {
+        run(&[
+            "consumer",
+            "reset",
+            "matcher",
+            "--to",
+            "earliest",
+            "--force",
+            "--servers",
+            &self.nodes.servers(),
+        ])
+        .expect_code(0);
+    }
+
     fn open(nodes: u16) -> Self {
         let nodes = TestCluster::start(nodes);
         for name in ["matcher.py", "trade.py"] {
@@ -122,7 +136,7 @@ fn orders_trade_once() {
 
     let before = venue.state();
     drop(matcher);
-    venue.client.reset_consumer("matcher", StartAt::Earliest).expect("a leader");
+    venue.rewind();
     let _matcher = venue.start("matcher.py");
     (0..6).for_each(|_| venue.expect_letter("the book is newer"));
     run(&["consumer", "retry", "matcher", "--servers", &venue.nodes.servers()]).expect_code(0);
@@ -138,7 +152,7 @@ fn orders_trade_once() {
 
 mod deep {
     use super::{
-        BATCH_EVENTS_MAX, Cluster, Event, KEY, LIMIT, PAGE, StartAt, TestCluster, UNIX_EPOCH, Value, Venue,
+        BATCH_EVENTS_MAX, Cluster, Event, KEY, LIMIT, PAGE, TestCluster, UNIX_EPOCH, Value, Venue,
         code_block, fs, json, program, spawn_program, wait_for,
     };
 
@@ -235,7 +249,7 @@ matcher.main()
         venue.expect_resting(&makers);
         venue.expect_refusal("buy 999 at 999 for 9999", "too many price levels; split the order");
         drop(matcher);
-        venue.client.reset_consumer("matcher", StartAt::Earliest).expect("a leader");
+        venue.rewind();
         let _matcher = venue.start("matcher.py");
         (0..=makers.len()).for_each(|_| venue.expect_letter("the book is newer"));
     }

@@ -266,7 +266,8 @@ mod deep {
             let mut desk = start_desk(&nodes, language);
             let mut caller = Driver::start(&nodes, language, PATIENT_MS);
             let results = vec![caller.expect("a 1", "accepted"), caller.expect("b x", "Failed")];
-            for command in [&["reset", "--to", "earliest"][..], &["delete"], &["retry"]] {
+            for command in [&["reset", "--to", "earliest", "--force"][..], &["delete", "--force"], &["retry"]]
+            {
                 drop(desk);
                 run(&[&["consumer"], command, &["desk", "--servers", &nodes.servers()]].concat())
                     .expect_code(0);

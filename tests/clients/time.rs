@@ -121,7 +121,9 @@ fn recipes_are_right_after_an_outage() {
     publish(&client, "orders.new", "late");
     outlast_retention(&nodes, &client);
     publish(&client, "orders.fill", "late");
-    client.table("open-orders").and_then(|mut open| open.put("skipped", "1")).expect("a leader");
+    spawn_beside(&nodes, tercet().args("table put open-orders skipped 1 --force".split(' ')))
+        .wait()
+        .expect_code(0);
     fs::write(nodes.path("bank"), "").expect("a writable directory");
     let mut reports = client.subscribe_to(StartAt::Latest, &["reports"]).expect("a node");
     let _workers = start_workers();
@@ -136,12 +138,13 @@ fn job_continues_after_its_event_is_deleted() {
     let start_worker = || start(&nodes, "minutes.py", ["PERIOD = 60", "PERIOD = 1"]);
     let command = |words: &str| spawn_beside(&nodes, tercet().args(words.split(' '))).wait().expect_code(0);
     command("subscribe --consumer reporter --topic minutes --until-end");
+    command("consumer reset reporter --state last-report");
     publish(&client, "minutes", "0");
     outlast_retention(&nodes, &client);
-    assert!(start_worker().wait().expect_code(1).stderr.contains("consumer reset"));
+    assert!(start_worker().wait().expect_code(1).stderr.contains("--to next"));
     outlast_retention(&nodes, &client);
-    command("table put last-report minute 9999999999");
-    command("consumer reset reporter --to earliest");
+    command("table put last-report minute 9999999999 --force");
+    command("consumer reset reporter --to next");
     // A busy machine must not cause a second outage.
     command("topic keep minutes --forever");
     let mut reports = client.subscribe_to(StartAt::Latest, &["reports"]).expect("a node");

@@ -41,39 +41,6 @@ def read_bodies(topic: str) -> list[bytes]:
     return [event.body for event in CLUSTER.subscribe(topic, start="earliest", until_end=True)]
 
 
-class States(unittest.TestCase):
-    def test_returning_state_gets_one_warning(self) -> None:
-        CLUSTER.consumer("sums", "sales", state="totals").close()
-        CLUSTER.table("totals").put("tea", "1")
-        with self.assertLogs("tercet"):
-            CLUSTER.consumer("sums", "sales").close()
-        CLUSTER.reset_consumer("sums", "earliest")
-        with self.assertLogs("tercet") as logs:
-            CLUSTER.consumer("sums", "sales", state="totals").close()
-            CLUSTER.consumer("sums", "sales", state="totals").close()
-        self.assertEqual(len(logs.output), 1)
-        self.assertIn("has last run without the state 'totals'", logs.output[0])
-
-    def test_worker_warns_of_another_without_the_state(self) -> None:
-        with CLUSTER.shared_consumer("mixed", "mixed") as old, CLUSTER.publisher() as publisher:
-            publisher.publish("mixed", "x")
-            self.assertTrue(old.next())
-            with self.assertLogs("tercet") as logs:
-                CLUSTER.shared_consumer("mixed", "mixed", state="mixed-totals").close()
-        self.assertIn("has last run without the state 'mixed-totals'", logs.output[0])
-
-    def test_state_warns_of_a_retried_event(self) -> None:
-        with CLUSTER.publisher("billing/retry") as publisher:
-            offsets = [publisher.publish("retried", "x").offset for _ in range(2)]
-        with CLUSTER.consumer("recount", "retried", state="recounted") as consumer, self.assertLogs("tercet") as logs:
-            for _ in offsets:
-                attempt = consumer.begin()
-                assert attempt
-                consumer.commit(attempt[1])
-        self.assertEqual(len(logs.output), 1)
-        self.assertIn(f"offset {offsets[0]} repeats a dead letter of 'billing'", logs.output[0])
-
-
 class Names(unittest.TestCase):
     def test_consumer_warns_of_outputs_of_its_predecessor(self) -> None:
         for name, open_consumer in [("relay", CLUSTER.consumer), ("shared-relay", CLUSTER.shared_consumer)]:
@@ -115,7 +82,7 @@ class Names(unittest.TestCase):
         self.assertIn("an earlier consumer or publisher with the name 'heir'", logs.output[0])
 
     def test_each_named_topic_gets_its_warning(self) -> None:
-        for name, filters in [("starred", ["*", "starred"]), ("requeuer", ["jobs.dead-letter"])]:
+        for name, filters in [("listed", ["other", "listed"]), ("requeuer", ["jobs.dead-letter"])]:
             topic = filters[-1]
             with (
                 CLUSTER.consumer(name, filters, start="latest") as consumer,

@@ -470,9 +470,15 @@ fn dead_letter_of_a_new_service_is_retried_once() {
     let retry = |more: &[&str]| {
         nodes.command(&[&["consumer", "retry", "sum", "--json"], more].concat()).expect_code(0).json()
     };
-    assert_eq!(retry(&[]), serde_json::json!({ "name": "sum", "published": 1, "published_before": 0 }));
+    assert_eq!(
+        retry(&[]),
+        serde_json::json!({ "name": "sum", "published": 1, "published_before": 0, "replayed": 0 })
+    );
     for more in [&[][..], &["--offset", "2"], &["--offset", "3"]] {
-        assert_eq!(retry(more), serde_json::json!({ "name": "sum", "published": 0, "published_before": 1 }));
+        assert_eq!(
+            retry(more),
+            serde_json::json!({ "name": "sum", "published": 0, "published_before": 1, "replayed": 0 })
+        );
     }
 }
 

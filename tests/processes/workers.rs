@@ -238,7 +238,8 @@ fn event_that_kills_workers_is_the_only_dead_letter() {
         std::panic::catch_unwind(run).is_err()
     };
     assert!((5..20).contains(&(0..20).take_while(has_crashed).count()));
-    assert_eq!((share(&client).next(SHORT), client.last_offset()), (Ok(None), Ok(Some(21))));
+    let mut last = client.shared_consumer("mailer", StartAt::Earliest, "*").expect("a leader");
+    assert_eq!((last.next(SHORT), client.last_offset()), (Ok(None), Ok(Some(21))));
     let mut letters = client.subscribe(StartAt::Earliest, "mailer.dead-letter").expect("a node");
     assert_eq!(letters.next(LIMIT).expect("a node").as_ref().map(text).as_deref(), Some("9 9"));
 }
@@ -281,28 +282,14 @@ fn deleted_consumer_stays_deleted() {
 }
 
 #[test]
-fn leader_warns_of_a_changed_filter() {
+fn worker_needs_the_topics_of_all_partitions() {
     let (cluster, client) = start(1);
-    publish(&client, 0..3);
-    let long = ["a", "b", "c", "d"].map(|letter| letter.repeat(250));
-    let long = long.each_ref().map(String::as_str);
-    drop(client.shared_consumer("mailer", StartAt::Latest, "jobs").expect("a leader"));
-    client.reset_consumer("mailer*7", StartAt::Offset(2)).expect("a leader");
-    for filters in [&["jobs", "mails"][..], &["mails"], &long, &["jobs"]] {
-        client.shared_consumer_of("mailer", StartAt::Earliest, filters).expect("a leader");
-    }
-    cluster.nodes[0].wait_log("its earlier topics are not stored");
-    let log = cluster.nodes[0].stderr();
-    let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("with the topics")));
-    assert_eq!(warnings.len(), 3, "{log}");
-    assert!(
-        warnings[0].contains("'mails' instead of 'jobs mails'") && warnings[0].contains("--to 2"),
-        "{log}"
-    );
-
-    client.reset_consumer("mailer", StartAt::Offset(1)).expect("a leader");
-    client.shared_consumer("mailer", StartAt::Earliest, "mails").expect("a leader");
-    cluster.nodes[0].wait_log("--to 1`");
+    let open = |filters: &[&str]| client.shared_consumer_of("mailer", StartAt::Latest, filters).map(drop);
+    assert_eq!([open(&["jobs"]), open(&["jobs", "mails"])], [Ok(()), Ok(())]);
+    let error = open(&["mails"]).expect_err("it lacks a topic").to_string();
+    assert!(error.contains("`tercet consumer reset mailer --topic mails`"), "{error}");
+    run(&["consumer", "reset", "mailer", "--topic", "mails", "--servers", &cluster.servers()]).expect_code(0);
+    assert_eq!(open(&["mails"]), Ok(()));
 }
 
 #[test]
@@ -318,7 +305,9 @@ fn commands_treat_the_partitions_as_one() {
     publish("{\"id\":7}\n{\"id\":\"alice\"}\n{\"ID\":1}\n")
         .expect_code(2)
         .expect_line("a text or a 64-bit integer in the field `id`");
-    let events = command("subscribe --consumer mailer --share --count 2 --json").expect_code(0).json_lines();
+    let events = command("subscribe --consumer mailer --topic jobs --share --count 2 --json")
+        .expect_code(0)
+        .json_lines();
     assert_eq!(events[0]["attributes"], json!([["key", {"text": "7"}]]));
     let listed = command("consumer list --json").expect_code(0).json();
     let [row] = &listed["consumers"].as_array().expect("a list")[..] else { panic!("{listed}") };
@@ -329,7 +318,7 @@ fn commands_treat_the_partitions_as_one() {
 
     let mut worker = share(&client);
     wait_for("its report", || (counts(&client) == [64]).then_some(()));
-    assert!(command("consumer show mailer").expect_code(0).text().ends_with(" 0-63\n"));
+    assert!(command("consumer show mailer").expect_code(0).text().ends_with(" 0-63\n\nit reads 'jobs'\n"));
     command("consumer reset mailer --to 2").expect_code(0);
     let error = worker.next(LIMIT).expect_err("it notices that without an event");
     publish("{\"id\":8}\n").expect_code(0);

@@ -6,6 +6,8 @@
 //! This file has no state of its own; the parts that it calls can append entries. `limited` has the permissions of a restricted client, and
 //! is `None` for a client that may do everything.
 
+use std::sync::Arc;
+
 use super::context::Refusal;
 use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
@@ -14,14 +16,13 @@ use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, 
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
 use crate::base::service::ServiceKind;
-use crate::entry::OpenProducer;
+use crate::entry::{OpenProducer, RETRY_SUFFIX};
 use crate::protocol::client::{
-    ClientMessage, MembersAnswer, NodeRole, Opening, PeerState, PeerStatus, RequestErrorCode, ServerMessage,
+    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, RequestErrorCode, ServerMessage,
     StatusReply,
 };
-use crate::protocol::frame::Frame;
+use crate::protocol::frame::{Frame, Protocol};
 use crate::raft::{ProgressState, Role};
-use crate::stream::join_filter;
 
 /// The messages that a node still accepts while it refuses requests, because it may run on a copy of its data directory.
 const fn is_allowed_on_copy(message: &ClientMessage<'_>) -> bool {
@@ -79,35 +80,61 @@ impl<C: Clock> Batcher<C> {
             BatcherRequest::PublisherClosed(connection) => self.publishing.note_closed_publisher(connection),
             BatcherRequest::Message { connection, limited, protocol, header, payload } => {
                 let message = protocol.decode_request(Frame { header, payload: &payload });
-                match message.expect("the dispatcher has decoded this frame") {
-                    message
-                        if self.members.refuses_requests(&self.cx.raft) && !is_allowed_on_copy(&message) =>
-                    {
-                        let text = "a peer knows another process as this node, so this one may run on a copy; see `tercet status`";
-                        self.cx.refuse(
-                            ReplyTo { connection, request_id: message.request_id() },
-                            RequestErrorCode::NotReady,
-                            text,
-                        );
-                    }
-                    ClientMessage::ListProducers { request_id, .. }
-                    | ClientMessage::DescribeConsumers { request_id, .. }
-                    | ClientMessage::FindWaiting { request_id, .. }
-                    | ClientMessage::ListIds { request_id }
-                        if self.cx.raft.is_leader() && !self.cx.has_applied_own_term() =>
-                    {
-                        let text = "the new leader has not committed an entry yet";
-                        self.cx.refuse(ReplyTo { connection, request_id }, RequestErrorCode::NotReady, text);
-                    }
-                    ClientMessage::AskArchive { request_id, question } => {
-                        self.ask_archive(ReplyTo { connection, request_id }, protocol, question, limited);
-                    }
-                    ClientMessage::Copy { request_id, what, from } => {
-                        self.copy(ReplyTo { connection, request_id }, protocol, what, from)
-                    }
-                    message => self.answer(connection, limited.as_deref(), message),
-                }
+                self.take_message(
+                    connection,
+                    limited,
+                    protocol,
+                    message.expect("the dispatcher has decoded this frame"),
+                );
             }
+        }
+    }
+
+    fn take_message(
+        &mut self,
+        connection: ConnectionId,
+        limited: Option<Arc<LimitedClient>>,
+        protocol: Protocol,
+        message: ClientMessage<'_>,
+    ) {
+        match message {
+            message if self.members.refuses_requests(&self.cx.raft) && !is_allowed_on_copy(&message) => {
+                let text = "a peer knows another process as this node, so this one may run on a copy; see `tercet status`";
+                self.cx.refuse(
+                    ReplyTo { connection, request_id: message.request_id() },
+                    RequestErrorCode::NotReady,
+                    text,
+                );
+            }
+            ClientMessage::ListProducers { request_id, .. }
+            | ClientMessage::DescribeConsumers { request_id, .. }
+            | ClientMessage::FindWaiting { request_id, .. }
+            | ClientMessage::GetBinding { request_id, .. }
+            | ClientMessage::ListIds { request_id }
+                if self.cx.raft.is_leader() && !self.cx.has_applied_own_term() =>
+            {
+                let text = "the new leader has not committed an entry yet";
+                self.cx.refuse(ReplyTo { connection, request_id }, RequestErrorCode::NotReady, text);
+            }
+            ClientMessage::AskArchive { request_id, question } => {
+                self.ask_archive(ReplyTo { connection, request_id }, protocol, question, limited);
+            }
+            ClientMessage::OpenConsumer { request_id, name, opening } => {
+                let reply_to = ReplyTo { connection, request_id };
+                self.publishing.take_opening(reply_to, name, opening, protocol.knows_retries(), &mut self.cx);
+            }
+            ClientMessage::OpenProducer { request_id, name, .. }
+                if name.ends_with(RETRY_SUFFIX)
+                    && !protocol.knows_retries()
+                    && self.publishing.has_retries_of(name) =>
+            {
+                let text = "this release would publish dead letters to all readers; use `tercet consumer retry` of the nodes' release";
+                self.cx.refuse(ReplyTo { connection, request_id }, RequestErrorCode::NotAllowed, text);
+            }
+            ClientMessage::Copy { request_id, what, from } => {
+                self.copy(ReplyTo { connection, request_id }, protocol, what, from)
+            }
+            message => self.answer(connection, limited.as_deref(), message),
         }
     }
 
@@ -142,7 +169,7 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::OffsetAt { unix_ns, .. } => self.start_time_search(to, unix_ns),
             ClientMessage::WindowEnd { unix_ns, .. } => self.await_window_end(to, unix_ns),
             ClientMessage::ChangeArchive { change, .. } => self.change_archive(to, change),
-            ClientMessage::OpenConsumer { name, opening, .. } => self.open_consumer(to, name, opening),
+            ClientMessage::GetBinding { name, .. } => publishing.describe_binding(to, name, cx),
             ClientMessage::Query { name, offset, request, .. } => {
                 self.query_service(to, name, offset, request)
             }
@@ -156,6 +183,7 @@ impl<C: Clock> Batcher<C> {
             }
             // `take_request` handles these.
             ClientMessage::AskArchive { .. }
+            | ClientMessage::OpenConsumer { .. }
             | ClientMessage::Copy { .. }
             | ClientMessage::Publish(_)
             | ClientMessage::PublishIf { .. }
@@ -180,40 +208,6 @@ impl<C: Clock> Batcher<C> {
             false => MembersAnswer::NotLeader(self.cx.other_leader()),
         });
         self.cx.answer(connection, &ServerMessage::Members { request_id, answer });
-    }
-
-    fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, opening: Opening<'_>) {
-        let Self { publishing, cx, .. } = self;
-        match opening {
-            Opening::Continue { filter, table } => {
-                if cx.raft.is_leader() {
-                    if !filter.is_empty() {
-                        publishing.warn_of_dropped_topics(name, filter, cx.now_ns);
-                    }
-                    publishing.warn_of_replaced_state(name, table, cx.now_ns);
-                }
-                // In the entry, offset zero keeps the stored position.
-                let open = OpenProducer {
-                    consumer: Some(Offset::ZERO),
-                    filter: &join_filter(filter, table),
-                    ..name.into()
-                };
-                publishing.open_consumer(reply_to, open, cx);
-            }
-            Opening::Reset { position: Offset::ZERO, .. }
-            | Opening::Create { position: Offset::ZERO, .. } => {
-                cx.refuse(reply_to, RequestErrorCode::BadFilter, "a position must be at least 1");
-            }
-            Opening::Reset { position, passing } => {
-                let open = OpenProducer { consumer: Some(position), passing, ..name.into() };
-                publishing.open_consumer(reply_to, open, cx);
-            }
-            Opening::Create { position, passing, is_shared, filter, table } => {
-                let filter = &join_filter(filter, table);
-                let open = OpenProducer { consumer: Some(position), passing, filter, ..name.into() };
-                publishing.create_consumer(reply_to, open, is_shared, cx);
-            }
-        }
     }
 
     fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str) {

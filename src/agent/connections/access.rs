@@ -16,7 +16,9 @@ use parking_lot::Mutex;
 use crate::base::ids::NodeId;
 use crate::base::net::NetStream;
 use crate::base::tls::Certificate;
-use crate::entry::{DEAD_LETTER_SUFFIX, EventView, ID_ATTRIBUTE, split_partition, strip_later};
+use crate::entry::{
+    DEAD_LETTER_SUFFIX, EventView, ID_ATTRIBUTE, RETRIES_PREFIX, RETRY_SUFFIX, split_partition, strip_later,
+};
 use crate::metrics::names;
 use crate::net::{Credentials, SharedCredentials};
 use crate::protocol::client::{ClientMessage, Opening, Permission, Purpose};
@@ -58,7 +60,7 @@ impl LimitedClient {
                 // The check can stop at a damaged event, because the dispatcher then refuses the whole frame.
                 return publish.events().map_while(Result::ok).find_map(
                     |EventView { topic, attributes, .. }| {
-                        if !may.may_publish(topic) && !is_dead_letter(topic) {
+                        if !self.may_publish(topic) && !is_dead_letter(topic) {
                             return Some(self.refuse(&format!("publish to '{}'", strip_later(topic))));
                         }
                         attributes
@@ -113,10 +115,18 @@ impl LimitedClient {
 
     pub fn may_read(&self, topic: &str) -> bool {
         self.permissions.read.iter().any(|allowed| allowed.matches(strip_later(topic)))
+            || self.owns_retries(topic)
     }
 
     pub fn may_publish(&self, topic: &str) -> bool {
-        self.permissions.may_publish(topic)
+        self.permissions.may_publish(topic) || self.owns_retries(topic)
+    }
+
+    /// The producer of a consumer's retries may read and write the table that records them.
+    fn owns_retries(&self, table: &str) -> bool {
+        table
+            .strip_prefix(RETRIES_PREFIX)
+            .is_some_and(|consumer| self.may_use(&format!("{consumer}{RETRY_SUFFIX}")))
     }
 
     /// Whether a rule of the archive concerns a topic that this client may read.
@@ -305,7 +315,11 @@ impl User {
         let act = match message {
             ClientMessage::DeleteProducer { name, .. } => format!("deletion of producer '{name}'"),
             ClientMessage::DeleteConsumer { name, .. } => format!("deletion of consumer '{name}'"),
-            ClientMessage::OpenConsumer { name, opening: Opening::Reset { .. }, .. } => {
+            ClientMessage::OpenConsumer {
+                name,
+                opening: Opening::Reset { .. } | Opening::Rewind { .. } | Opening::Rebind { .. },
+                ..
+            } => {
                 format!("reset of consumer '{name}'")
             }
             ClientMessage::TransferLeadership { .. }

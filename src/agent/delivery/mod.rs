@@ -33,8 +33,8 @@ use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestError
 use crate::stream::TopicFilter;
 
 use self::reads::{Asker, OpenRead, Reads};
-use self::start::{BAD_FILTER, ClientFormat, below_log_start, encode_loss, first_complete_offset};
-use self::subscription::{Committed, Subscription, Target, queue_frames};
+use self::start::{BAD_FILTER, ClientFormat, encode_loss};
+use self::subscription::{Subscription, Target, queue_frames};
 use self::window::Window;
 
 #[derive(Clone, Copy, Debug)]
@@ -433,23 +433,6 @@ impl<N: Net> Delivery<N> {
         self.queue_terms(subscriber);
         let outbox = &mut subscriber.connection.outbox;
 
-        // Only subscriptions to all topics end here. For other filters, the reader decides whether a deleted event matches.
-        let first_complete = |it: &Subscription| {
-            first_complete_offset(&self.rings.archive_rules, it.filter(), it.next_offset(), target.log_start)
-        };
-        let is_trimmed = |it: &mut Subscription| {
-            it.next_offset() < target.log_start
-                && *it.filter() == TopicFilter::All
-                && !it.passes_timers
-                && it.next_offset() < first_complete(it)
-        };
-        for subscription in subscriber.state.subscriptions.extract_if(.., is_trimmed) {
-            let error = below_log_start(subscription.id, first_complete(&subscription));
-            for message in subscription.last_progress().into_iter().chain([error]) {
-                outbox.push_with(|out| message.encode(target.group, out));
-            }
-        }
-
         let DeliveryLimits { outbox_bytes_limit, frame_bytes_limit, .. } = self.limits;
         for subscription in &mut subscriber.state.subscriptions {
             if self.turn_bytes == 0 {
@@ -458,7 +441,7 @@ impl<N: Net> Delivery<N> {
             }
             let queued = queue_frames(
                 subscription,
-                Committed { window: &self.window, history: &self.history },
+                &self.window,
                 outbox,
                 outbox_bytes_limit,
                 frame_bytes_limit,
@@ -483,7 +466,7 @@ impl<N: Net> Delivery<N> {
                 let offset = subscription.next_offset();
                 let wanted = Wanted::Entries {
                     passing: subscription.passing,
-                    passes_timers: subscription.passes_timers,
+                    skips_retries: subscription.skips_retries,
                 };
                 subscription.cold = self.request_read(read, wanted, filter, offset, now_ns);
                 work += usize::from(subscription.cold.is_some());

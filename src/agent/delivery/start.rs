@@ -62,13 +62,10 @@ impl<N: Net> Delivery<N> {
 
         let target = self.target(now_ns);
         let rules = &self.rings.archive_rules;
-        // A subscriber of all topics treats a gap in the offsets as lost events, so it may not skip missing events.
-        let is_filtered = filter != TopicFilter::All;
         let mut passing = match mode {
-            SubscribeMode::Stored { passing, .. } if is_filtered => passing,
+            SubscribeMode::Stored { passing } => passing,
             _ => Passing::NONE,
         };
-        let passes_timers = !is_filtered && matches!(mode, SubscribeMode::Stored { passes_timers: true, .. });
         let mut start = match from {
             SubscribeFrom::Earliest => first_complete_offset(rules, &filter, Offset::ZERO, target.log_start),
             SubscribeFrom::Latest => target.last_offset.next(),
@@ -78,31 +75,25 @@ impl<N: Net> Delivery<N> {
             first_complete_offset(rules, &filter, self.history.pass_jumps(start), target.log_start);
         if from == SubscribeFrom::Earliest && matches!(mode, SubscribeMode::Stored { .. }) {
             let stored = describe_stored(rules, &filter, target.log_start);
-            if is_filtered {
-                start = stored.first;
-                first_offset = stored.first;
-                passing = stored.passing;
-            }
+            start = stored.first;
+            first_offset = stored.first;
+            passing = stored.passing;
             ServerMessage::Stored { subscription: id, stored: Box::new(stored) }.encode(target.group, out);
         }
 
         let first_needed = self.history.pass_jumps(start);
         let may_pass = || !rules.get().passable_span(&filter.to_string(), first_needed, passing).is_empty();
+        // The reader then checks the topic lists, which can show that no deleted event matches.
         let is_deleted = first_needed < first_offset && !may_pass();
-        // A subscriber of all topics needs each deleted event. For other subscribers, the reader must check the topic lists first.
-        if is_deleted && !is_filtered && !passes_timers {
-            return Some(below_log_start(id, first_offset));
-        }
         self.counters.subscriptions.increment();
         let key_prefix = if let SubscribeMode::Keys { prefix } = mode { Some(prefix) } else { None };
         let cursor = Cursor::new(start, filter).with_key_prefix(key_prefix.unwrap_or_default());
         let mut subscription = Subscription::new(id, cursor, credit_bytes.into(), now_ns);
         subscription.pass_jumps(&self.history);
         // Whole entries also contain the events of other topics and keys.
-        subscription.gets_entries = may_read_all && key_prefix.is_none();
-        subscription.entry_events_max = client.protocol.entry_events_max();
+        subscription.gets_entries = may_read_all && key_prefix.is_none() && client.protocol.takes_entries();
+        subscription.skips_retries = !client.protocol.knows_retries();
         subscription.passing = passing;
-        subscription.passes_timers = passes_timers;
         subscription.is_watcher = key_prefix.is_some();
         let answer = if is_deleted { None } else { subscription.confirm(&target) };
         subscriptions.push(subscription);

@@ -12,8 +12,8 @@ use super::window::Window;
 use crate::agent::rings::commands::Found;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, Offset};
-use crate::base::limits::{BATCH_EVENTS_MAX, WRITES_MAX};
-use crate::entry::{Entry, EntryError, EntryView, LogHistory, Passing};
+use crate::base::limits::BATCH_EVENTS_MAX;
+use crate::entry::{Entry, EntryError, EntryView, EventView, LogHistory, Passing, Retry};
 use crate::net::OutQueue;
 use crate::protocol::client::{Entries, EventRun, Events, ServerMessage};
 use crate::stream::{Cursor, TopicFilter};
@@ -57,12 +57,10 @@ pub(super) struct Subscription {
     pub passing: Passing,
     /// The client follows the rows of a table. If it missed an erased delete, it would keep that row for ever.
     pub is_watcher: bool,
-    /// The client is a consumer of all topics, which needs no rows of timers.
-    pub passes_timers: bool,
+    /// The client would not know that a retry is only for one consumer. It gets no whole entries.
+    pub skips_retries: bool,
     /// The client gets whole entries. Otherwise it gets only the matching events.
     pub gets_entries: bool,
-    /// From the first entry with more events on, the client gets only the matching events.
-    pub entry_events_max: usize,
     /// Bytes of entries or events that may still be sent. The last frame may take it below zero.
     pub credit_bytes: i64,
     /// The key of the request that the reader has not answered yet. A subscription has at most one such request.
@@ -97,13 +95,6 @@ pub(super) struct Target {
     pub now_ns: u64,
 }
 
-/// What delivery has in memory of the committed log.
-#[derive(Clone, Copy)]
-pub(super) struct Committed<'a> {
-    pub window: &'a Window,
-    pub history: &'a LogHistory,
-}
-
 pub(super) struct Queued {
     pub delivered: u64,
     /// The next entries must be read from the log.
@@ -120,9 +111,8 @@ impl Subscription {
             cursor,
             passing: Passing::NONE,
             is_watcher: false,
-            passes_timers: false,
+            skips_retries: false,
             gets_entries: true,
-            entry_events_max: WRITES_MAX,
             credit_bytes,
             cold: None,
             fetched: VecDeque::new(),
@@ -158,11 +148,6 @@ impl Subscription {
         self.searched_to = Some(SearchEnd { last_index: found.last_index, next_offset: found.next_offset });
         self.fetched = found.entries.into();
         self.archived = ArchivedEvents { runs: found.runs, first_offset: found.first_offset };
-        // The archive lacks erased events, and a subscriber of all topics treats a gap between entries as a loss. So that subscriber
-        // gets single events after a read that has advanced only in the archive (`last_index` is zero).
-        self.gets_entries &= *self.filter() != TopicFilter::All
-            || found.last_index > LogIndex::ZERO
-            || found.next_offset == found.first_offset;
     }
 
     /// Frees the memory that a slow subscriber would hold. The entries are read again later.
@@ -216,39 +201,21 @@ struct Gathered {
     bytes: usize,
     /// The subscription's cursor has moved, even if no event has matched.
     has_advanced: bool,
-    /// The first entry has the first events after a jump. A client of all topics would take the skipped offsets for a loss, so
-    /// `progress` must precede the frame.
-    follows_jump: bool,
 }
 
 impl Gathered {
     /// Filters one entry. False if the frame is full; the entry is then not consumed.
-    fn take(
-        &mut self,
-        subscription: &mut Subscription,
-        entry: &Entry,
-        history: &LogHistory,
-        frame_limit: usize,
-    ) -> bool {
-        if entry.header().event_count as usize > subscription.entry_events_max {
-            // A frame has either entries or events.
-            if !self.entries.is_empty() {
-                return false;
-            }
-            subscription.gets_entries = false;
-        }
+    fn take(&mut self, subscription: &mut Subscription, entry: &Entry, frame_limit: usize) -> bool {
         // Decoding cannot fail: the entry was checked before it was appended.
         if !subscription.gets_entries {
             if !self.events.is_empty() && self.events.len() + entry.len_bytes() > frame_limit {
                 return false;
             }
-            let _ = put_matching_events(&subscription.cursor, &entry.view(), &mut self.events);
+            let _ = put_matching_events(subscription, &entry.view(), &mut self.events);
         } else if subscription.cursor.wants(&entry.view()).unwrap_or(false) {
-            let follows_jump = history.is_jump_end(entry.header().base_offset);
-            if !self.entries.is_empty() && (follows_jump || self.bytes + entry.len_bytes() > frame_limit) {
+            if !self.entries.is_empty() && self.bytes + entry.len_bytes() > frame_limit {
                 return false;
             }
-            self.follows_jump |= follows_jump;
             self.bytes += entry.len_bytes();
             self.entries.push(entry.clone());
         }
@@ -259,12 +226,23 @@ impl Gathered {
 }
 
 /// Appends the events that the subscriber may read. Those next to each other, from the same producer, need only one name.
-fn put_matching_events(cursor: &Cursor, entry: &EntryView<'_>, out: &mut Vec<u8>) -> Result<(), EntryError> {
-    let mut matches = cursor.matches(entry)?.peekable();
+fn put_matching_events(
+    subscription: &Subscription,
+    entry: &EntryView<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), EntryError> {
+    let mut matches = subscription.cursor.matches(entry)?.peekable();
     if matches.peek().is_none() {
         return Ok(());
     }
     let batch = entry.events()?;
+    let producer_of = |event: &EventView<'_>| {
+        batch.producers().get(event.producer_slot).map_or("", |producer| producer.name)
+    };
+    let is_withheld = |event: &EventView<'_>| {
+        subscription.skips_retries && Retry::find(producer_of(event), event.attributes).is_some()
+    };
+    let mut matches = matches.filter(|(_, event)| !is_withheld(event)).peekable();
     let mut left = batch.encoded();
     while let Some((first_offset, first)) = matches.next() {
         // Each event is a slice of `left`, so the difference of their addresses is the event's position in `left`.
@@ -283,7 +261,7 @@ fn put_matching_events(cursor: &Cursor, entry: &EntryView<'_>, out: &mut Vec<u8>
             index: entry.header().index,
             written_unix_ns: entry.header().timestamp_unix_ns,
             first_offset,
-            producer: batch.producers().get(first.producer_slot).map_or("", |producer| producer.name),
+            producer: producer_of(&first),
             events: &left[..bytes],
         };
         run.encode(out);
@@ -295,7 +273,7 @@ fn put_matching_events(cursor: &Cursor, entry: &EntryView<'_>, out: &mut Vec<u8>
 /// `turn_bytes` of entries. Reduces `turn_bytes`.
 pub(super) fn queue_frames(
     subscription: &mut Subscription,
-    Committed { window, history }: Committed<'_>,
+    window: &Window,
     outbox: &mut OutQueue<Entry>,
     outbox_limit: usize,
     frame_limit: usize,
@@ -310,14 +288,14 @@ pub(super) fn queue_frames(
         && outbox.len_bytes() < outbox_limit
         && subscription.next_offset() <= target.last_offset
     {
-        let mut gathered = gather_fetched(subscription, history, frame_limit, turn_bytes);
+        let mut gathered = gather_fetched(subscription, frame_limit, turn_bytes);
         if !gathered.has_advanced {
             // In a quiet log, the window would keep deleted events readable for ever.
             let offset = subscription.next_offset();
             match window.starting_at(offset).filter(|_| offset >= target.log_start) {
                 Some(entries) => {
                     for entry in entries {
-                        if *turn_bytes == 0 || !gathered.take(subscription, entry, history, frame_limit) {
+                        if *turn_bytes == 0 || !gathered.take(subscription, entry, frame_limit) {
                             break;
                         }
                         *turn_bytes = turn_bytes.saturating_sub(entry.len_bytes());
@@ -348,12 +326,7 @@ pub(super) fn queue_frames(
 
 /// Begins a frame with the rest of the reader's last answer. Reduces `turn_bytes`.
 #[inline]
-fn gather_fetched(
-    subscription: &mut Subscription,
-    history: &LogHistory,
-    frame_limit: usize,
-    turn_bytes: &mut usize,
-) -> Gathered {
+fn gather_fetched(subscription: &mut Subscription, frame_limit: usize, turn_bytes: &mut usize) -> Gathered {
     // The window may have served the subscription since the reader has begun.
     if !subscription.archived.runs.is_empty()
         && subscription.archived.first_offset != subscription.next_offset()
@@ -365,7 +338,7 @@ fn gather_fetched(
     while *turn_bytes > 0
         && let Some(entry) = subscription.fetched.pop_front()
     {
-        if !gathered.take(subscription, &entry, history, frame_limit) {
+        if !gathered.take(subscription, &entry, frame_limit) {
             subscription.fetched.push_front(entry);
             break;
         }
@@ -397,12 +370,8 @@ fn queue_frame(
         subscription.note_report(subscription.next_offset().prev(), target.now_ns, PROGRESS_AFTER_FRAME_NS);
         return;
     }
-    let Some(first) = gathered.entries.first().map(Entry::header) else { return };
-    if gathered.follows_jump {
-        let commit_index = first.index.prev();
-        let last_offset = first.base_offset.prev();
-        let progress = ServerMessage::Progress { subscription: subscription.id, commit_index, last_offset };
-        outbox.push_with(|out| progress.encode(target.group, out));
+    if gathered.entries.is_empty() {
+        return;
     }
     let header = Entries {
         subscription: subscription.id,

@@ -259,11 +259,9 @@ impl<N: Net> Dispatcher<N> {
                 let error = PublishError { producer_id, sequence, count, code, text: &text };
                 self.send(connection, |group, out| ServerMessage::PublishError(error).encode(group, out));
             }
-            BatcherReply::ProducerOpened { connection, opened } => {
+            BatcherReply::Opened { connection, opened } => {
                 let Some(protocol) = self.client(connection).map(|client| client.protocol) else { return };
-                self.send(connection, |group, out| {
-                    protocol.encode_reply(&ServerMessage::ProducerOpened(*opened), group, out)
-                });
+                self.send(connection, |group, out| protocol.encode_reply(&opened, group, out));
             }
             BatcherReply::Message { connection, frame } => {
                 // If the message answers a request without outputs, some bytes are released a little early.
@@ -615,7 +613,11 @@ impl<N: Net> Dispatcher<N> {
 
     /// Notifies the workers if the message resets or deletes their consumer.
     fn note_reset(&mut self, message: &ClientMessage<'_>) {
-        if let ClientMessage::OpenConsumer { name, opening: Opening::Reset { .. }, .. }
+        if let ClientMessage::OpenConsumer {
+            name,
+            opening: Opening::Reset { .. } | Opening::Rewind { .. } | Opening::Rebind { .. },
+            ..
+        }
         | ClientMessage::DeleteConsumer { name, .. } = message
         {
             self.workers.note_reset(name);

@@ -14,7 +14,7 @@ use super::ReaderCounters;
 use crate::agent::rings::commands::{ColdReadError, ColdReadRequest, Found, Wanted};
 use crate::archive::{Archive, ArchiveError, Archived, RunWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::entry::{self, Entry, EntryView, Passing, TopicCounts, TopicRow};
+use crate::entry::{self, Entry, EntryView, Passing, Retry, TopicCounts, TopicRow};
 use crate::log::{Disk, ListError, ListHeader, LogReader, TopicLists};
 use crate::protocol::client::TOPIC_ROWS_BYTES;
 use crate::stream::{Cursor, TopicFilter};
@@ -68,13 +68,13 @@ impl<D: Disk> Search<'_, D> {
         let mut found = Found { first_offset: offset, next_offset: offset, ..Found::default() };
         let limited = match &self.request.wanted {
             Wanted::Topics(limited) => limited,
-            Wanted::Entries { passing, passes_timers } => {
+            Wanted::Entries { passing, skips_retries } => {
                 let mut has_read_archive = false;
                 while has_time() {
                     // The archive advances the offset, but leaves `last_index` at zero.
                     has_read_archive |= found.next_offset > offset && found.last_index == LogIndex::ZERO
                         || !found.runs.is_empty();
-                    match self.find_events(&mut found, *passing, *passes_timers) {
+                    match self.find_events(&mut found, *passing, *skips_retries) {
                         Ok(true) => {}
                         // The subscriber first gets the archived events before the failure. Its next request then gets the error.
                         Err(error) if !has_read_archive => return Err(error),
@@ -112,35 +112,31 @@ impl<D: Disk> Search<'_, D> {
         &mut self,
         found: &mut Found,
         passing: Passing,
-        passes_timers: bool,
+        skips_retries: bool,
     ) -> Result<bool, ColdReadError> {
         let request = self.request;
         let mut runs = RunWriter::default();
         let mut missing = None;
         if found.next_offset < self.log_start && found.entries.is_empty() {
-            match self
-                .read_archive(found.next_offset, &request.filter, passing, |archived| runs.push(archived))
-            {
+            let take = |archived: Archived<'_>| {
+                if !skips_retries || Retry::find(archived.producer, archived.event.attributes).is_none() {
+                    runs.push(archived);
+                }
+            };
+            match self.read_archive(found.next_offset, &request.filter, passing, take) {
                 Ok(Some(next)) => {
                     found.next_offset = next;
                     found.runs.extend(runs.take());
                     // An answer that is half full is complete, which leaves a margin for the size of its last piece.
                     return Ok(found.runs.len() < request.bytes_max / 2);
                 }
-                Ok(None) if passes_timers => {
-                    found.next_offset =
-                        self.pass_timer_rows(found.next_offset)?.ok_or(ColdReadError::Trimmed)?;
-                    return Ok(true);
-                }
                 Ok(None) => {}
                 Err(error) => missing = Some(error),
             }
         }
 
-        // An answer has either archived events or entries. A subscriber of all topics also needs a separate answer for skipped erased
-        // events, because it treats a gap before an entry as a loss.
-        let has_passed_archive = found.entries.is_empty() && found.next_offset > found.first_offset;
-        if !found.runs.is_empty() || (has_passed_archive && request.filter == TopicFilter::All) {
+        // An answer has either archived events or entries.
+        if !found.runs.is_empty() {
             return Ok(false);
         }
         // The files of the log may still have what the archive lacks. Otherwise another node may have it.
@@ -185,20 +181,6 @@ impl<D: Disk> Search<'_, D> {
         })
     }
 
-    /// The end of a deleted part from `first` on that had only rows of timers. `None`: no topic list shows such a part.
-    pub fn pass_timer_rows(&mut self, first: Offset) -> Result<Option<Offset>, ColdReadError> {
-        assert!(first < self.log_start, "the log still has this event");
-        let list = self.lists.find(first, self.request.upto).filter(|list| list.first_offset <= first);
-        let Some(list) = list else { return Ok(None) };
-        let mut end = list.next_offset.min(self.log_start);
-        let is_read = self.read_list(&list, |topic, row| {
-            if row.last_offset >= first && !topic.starts_with(entry::LATER_PREFIX) {
-                end = end.min(row.first_offset);
-            }
-        })?;
-        Ok((is_read && end > first).then_some(end))
-    }
-
     /// The end of a part from `first` on in which the rules keep each matching event.
     fn find_kept(&mut self, first: Offset, filter: &TopicFilter) -> Result<Option<Offset>, ColdReadError> {
         let rules = std::sync::Arc::clone(self.archive.rules());
@@ -212,13 +194,13 @@ impl<D: Disk> Search<'_, D> {
         }
         // The rules keep only some topics of the filter. That is enough if the list shows that the other topics had no event here.
         let list = self.lists.find(first, self.request.upto);
-        let Some(list) = list.filter(|list| list.first_offset <= first && *filter != TopicFilter::All) else {
+        let Some(list) = list.filter(|list| list.first_offset <= first) else {
             return Ok(None);
         };
         let mut has_match = false;
         let mut are_kept = true;
         let is_read = self.read_list(&list, |topic, row| {
-            if row.last_offset >= first && filter.matches(topic) {
+            if row.last_offset >= first && filter.selects(topic) {
                 has_match = true;
                 are_kept &= rules.keeps_topic_from(topic) <= row.first_offset.max(first);
             }
@@ -232,7 +214,7 @@ impl<D: Disk> Search<'_, D> {
         let mut first = found.next_offset;
         let mut last = Offset(COUNTER_MAX);
         let list = self.lists.find(first, *upto).filter(|list| list.first_offset <= first);
-        if let Some(list) = list.filter(|_| *filter != TopicFilter::All)
+        if let Some(list) = list
             && let Some(span) = self.find_span(&list, filter)?
         {
             let Some(span) = span.filter(|span| span.last >= first) else {
@@ -271,7 +253,7 @@ impl<D: Disk> Search<'_, D> {
         }
         let mut span: Option<MatchSpan> = None;
         let is_read = self.read_list(list, |topic, row| {
-            if filter.matches(topic) {
+            if filter.selects(topic) {
                 let known = span.unwrap_or(MatchSpan { first: row.first_offset, last: row.last_offset });
                 let first = known.first.min(row.first_offset);
                 let last = known.last.max(row.last_offset);

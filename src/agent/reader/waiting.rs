@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use super::search::{STEPS_MAX, Search};
 use crate::agent::rings::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{EntryView, EventView, consumer_of, partition_of, split_partition};
+use crate::entry::{EntryView, EventView, Retry, consumer_of, partition_of, split_partition};
 use crate::log::{Disk, ListHeader};
 use crate::protocol::client::Waiting;
 use crate::stream::TopicFilter;
@@ -144,7 +144,7 @@ impl<D: Disk> Search<'_, D> {
     fn scan_archive(&mut self, scan: &mut Scan<'_>, log_time_ns: u64) -> Result<(), ColdReadError> {
         let consumer = &*scan.consumer;
         let mut waiting = None;
-        let mut next = self.read_archive(scan.next, &consumer.filter, consumer.passing, |archived| {
+        let next = self.read_archive(scan.next, &consumer.filter, consumer.passing, |archived| {
             if waiting.is_none()
                 && is_waiting(consumer, archived.index, archived.offset, &archived.event, || {
                     archived.producer
@@ -153,9 +153,6 @@ impl<D: Disk> Search<'_, D> {
                 waiting = Some((archived.offset, archived.written_unix_ns));
             }
         })?;
-        if next.is_none() && consumer.filter == TopicFilter::All {
-            next = self.pass_timer_rows(scan.next)?;
-        }
         let Some((offset, written_unix_ns)) = waiting else {
             scan.next = next.unwrap_or(scan.next);
             return Ok(());
@@ -197,9 +194,11 @@ fn is_waiting<'a>(
         ref positions => offset >= positions[partition_of(offset, event.attributes)],
     };
     let is_output = || is_output_of(consumer, producer(), index);
-    // A consumer gets the row of a timer only if its filter names that table.
-    let is_skipped = || consumer.filter == TopicFilter::All && event.is_timer_row();
-    consumer.filter.matches(event.topic) && is_unread() && !is_output() && !is_skipped()
+    let is_for_another = || {
+        Retry::find(producer(), event.attributes)
+            .is_some_and(|retry| retry.consumer != consumer_of(&consumer.name))
+    };
+    consumer.filter.selects(event.topic) && is_unread() && !is_output() && !is_for_another()
 }
 
 /// Whether the consumer certainly skips this producer's event at this index. If it may get the event, the event must count as waiting.

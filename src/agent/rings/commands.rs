@@ -24,8 +24,8 @@ use crate::log::{
 use crate::net::SharedBytes;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 use crate::protocol::client::{
-    AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, ProducerOpened, PublishErrorCode, Purpose,
-    ServerMessage, StatusReply, Waiting,
+    AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage,
+    StatusReply, Waiting,
 };
 use crate::protocol::frame::{Frame, FrameHeader, Protocol};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
@@ -358,7 +358,7 @@ pub enum BatcherReply {
         text: Option<Box<str>>,
     },
     /// Its encoding depends on the client's protocol.
-    ProducerOpened { connection: ConnectionId, opened: Box<ProducerOpened> },
+    Opened { connection: ConnectionId, opened: Box<ServerMessage<'static>> },
     /// Any other answer.
     Message {
         connection: ConnectionId,
@@ -731,9 +731,8 @@ pub struct ColdReadRequest {
 /// What a search is for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wanted {
-    /// The entries with matching events, for a subscriber that is behind. The search skips the missing events of `passing`. With
-    /// `passes_timers`, it also skips deleted parts of the log that had only rows of timers.
-    Entries { passing: Passing, passes_timers: bool },
+    /// The entries with matching events, for a subscriber that is behind. The search skips the missing events of `passing`.
+    Entries { passing: Passing, skips_retries: bool },
     /// A row for each matching topic that this client may read.
     Topics(Option<Arc<LimitedClient>>),
 }

@@ -14,6 +14,8 @@ pub struct Input<'a> {
     pub offset: Offset,
     pub producer: &'a str,
     pub event: EventView<'a>,
+    /// The event is older than the service.
+    pub is_replayed: bool,
 }
 
 /// The events that the state machine publishes for one input.

@@ -405,7 +405,13 @@ impl ServiceRunner {
                 self.kept.compare(offset, &event)?;
             } else {
                 self.marker.set(offset);
-                let input = Input { entry: entry.header(), offset, producer: producer.name, event };
+                let input = Input {
+                    entry: entry.header(),
+                    offset,
+                    producer: producer.name,
+                    event,
+                    is_replayed: entry.header().index.0 < running.id.0,
+                };
                 let applied = guard(|| running.machine.apply(&input, self.kept.next_output()));
                 let AppliedOutputs { count, bytes } =
                     applied.map_err(|text| defect(self.plan.kind, self.node, offset, &text))?;

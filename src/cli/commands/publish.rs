@@ -29,7 +29,6 @@ use crate::client::{check_timer_name, later_table};
 use crate::ops::import::engine::{self, Job, Report, Stop};
 use crate::ops::import::event::{Fields, id_prefix};
 use crate::ops::import::input::{Input, Rules};
-use crate::ops::import::lost_times::LostTimes;
 use crate::ops::import::tally::Tally;
 use crate::{Cluster, Due};
 
@@ -197,19 +196,12 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let input = Input::spawn_for(source, rules, &publisher);
     let topic = options.topic.as_deref().unwrap_or_default();
     let producer = options.producer.as_deref();
-    // A copied row can lose its due time. If the input is a regular file, this counts such rows in advance, for the warning.
-    let may_lose_times = options.is_json() && !options.rows;
     let job = Job {
         topic,
         is_json: options.is_json(),
         fields,
         keeps_first: options.keep_first,
         pace: options.rate.map(Pace::new),
-        lost_times: if may_lose_times {
-            LostTimes::count_in(&options.input, rules, topic)
-        } else {
-            LostTimes::default()
-        },
     };
     let mut terminal = Terminal::new(&interrupt, "acknowledged");
     terminal.ack_log = ack_log;
@@ -286,6 +278,7 @@ impl PublishOptions {
     fn to_fields(&self, cluster: &Cluster) -> Fields {
         let due = self.due();
         Fields {
+            is_forced: false,
             key: self.key.clone(),
             id: self.id.clone(),
             id_prefix: id_prefix(cluster),

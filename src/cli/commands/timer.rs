@@ -21,9 +21,9 @@ const BODY_BYTES: usize = 40;
 
 #[derive(Subcommand)]
 pub enum TimerCommand {
-    /// Show the delayed events that wait, the next one first. Topics that this client may not read are left out
+    /// Show the delayed events that wait, the next one first
     List {
-        /// A topic, or a prefix that ends in *
+        /// A topic, or a prefix that ends in *. With * alone, the topics that this client may read
         #[arg(long, default_value = "*")]
         topic: String,
         /// Show at most this many

@@ -4,6 +4,5 @@ pub mod ack_log;
 pub mod import;
 pub mod place;
 pub mod print;
-pub mod retry;
 pub mod rows;
 pub mod transaction;

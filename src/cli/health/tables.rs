@@ -57,7 +57,7 @@ impl TableList {
         let tables = cluster.tables()?;
         let mut owners = BTreeMap::<_, Vec<_>>::new();
         // The empty names stand for any consumer and any table.
-        for owner in cluster.list_state_owners("", "")? {
+        for owner in cluster.list_state_owners()? {
             owners.entry(owner.table).or_default().push(owner.consumer);
         }
         // Without the status, the list only lacks the total. The newest leader's total is preferred, because only its limit applies.

@@ -46,7 +46,6 @@ use self::read::{Streams, read};
 use self::tables::{Tables, Target};
 use self::topics::Topics;
 use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::events::retry::retry;
 use crate::cli::health::archive::ArchiveList;
 use crate::cli::health::tables::TableList;
 use crate::cli::health::{ANSWER_TIMEOUT, lists};
@@ -57,6 +56,7 @@ use crate::cli::terminal::json::to_json_line;
 use crate::cli::terminal::output::print_stderr;
 use crate::client::parse_cluster_id;
 use crate::http::{Exchange, HttpServer, Limits, Request, decode_path};
+use crate::ops::retry::retry;
 
 #[derive(Args)]
 #[command(
@@ -362,7 +362,11 @@ impl Web {
         let offset = parameters.take_number("offset")?;
         parameters.finish()?;
         let name = name.ok_or_else(|| WebError::bad_input(NO_NAME))?;
-        Ok(retry(&self.publishers.cluster, &name, offset)?.to_json(&name))
+        let retried = retry(&self.publishers.cluster, &name, offset)?;
+        retried.describe_left_out().map_or_else(
+            || Ok(retried.to_json(&name)),
+            |text| Err(WebError::new("409 Conflict", "Conflict", text)),
+        )
     }
 }
 

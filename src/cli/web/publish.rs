@@ -241,6 +241,7 @@ fn run_engine(
     let source = options.source.as_ref();
     publisher.set_next_sequence(source.map_or(1, |it| it.sequence));
     let fields = Fields {
+        is_forced: false,
         key: options.key.clone(),
         id: options.id.clone(),
         id_prefix: id_prefix(&publishers.cluster),
@@ -263,7 +264,6 @@ fn run_engine(
         publishers.interrupt.is_set()
     };
     let Report { mut tally, lines, outcome } = engine::run(publisher, input, job, &mut release_memory);
-    tally.warnings.extend(publisher.owner_warnings());
 
     let Err(stop) = outcome else { return Ok(tally) };
     // Only the lines before the first one that is not stored count.

@@ -215,7 +215,7 @@ pub fn read(
     // By default, an answer with an end time or offset gets no spaces: after its last event, they would form a line without JSON.
     let keeps_alive = parameters.take_flag_or("keep_alive", follows && time.is_none() && offset.is_none())?;
     let from = last_id.or(from).unwrap_or(ReadFrom::At(StartAt::Earliest));
-    let until = Until { offset, time, log_end: if follows { LogEnd::Follow } else { LogEnd::OfAnyNode } };
+    let until = Until { offset, time, log_end: if follows { LogEnd::Follow } else { LogEnd::OfNamedNode } };
     let range = Range { from, until, count: parameters.take_number("count")?, follows, keeps_alive };
     parameters.finish()?;
 
@@ -229,59 +229,15 @@ pub fn read(
 
     let mut reading = open_unless_early(cluster, &selection, &range)?;
     reading.iter().for_each(|reading| add_warnings(exchange, reading));
-    let future = FutureTimes::select(exchange, cluster, &range, reading.is_some());
     let mut output = Output::new(exchange.start_stream(LINES)?, &selection, &range, streams);
     let mut send = || {
-        let mut reading =
-            reading.take().map_or_else(|| output.open_at_start(cluster).and_then(refuse_late_start), Ok)?;
-        future.start.map_or(Ok(()), |start| check_clocks(cluster, start))?;
-        output.run(cluster, &mut reading.subscriber)?;
-        output.check_end(cluster, &reading.subscriber, future.end)
+        let mut reading = reading.take().map_or_else(|| output.open_at_start(cluster), Ok)?;
+        output.run(cluster, &mut reading.subscriber)
     };
     match send() {
         Ok(()) => Ok(output.stream.finish()?),
         // The status is sent already. The connection closes, so the client sees that the answer is incomplete.
         Err(error) => Err(error.end(&mut output.stream)),
-    }
-}
-
-/// The start time and the end time of an answer, if they need a later check. A node's clock can step back across such a time after the
-/// headers are sent. The answer may then lack events.
-struct FutureTimes {
-    start: Option<SystemTime>,
-    end: Option<SystemTime>,
-}
-
-impl FutureTimes {
-    /// Chooses the times to check later. A time with a known clock step needs no later check, because a header warns of the step. This adds
-    /// that header, unless the read `is_open`: then the caller has added the read's own warnings.
-    fn select(exchange: &mut Exchange, cluster: &Cluster, range: &Range, is_open: bool) -> Self {
-        let mut needs_check = |time: &SystemTime| {
-            if !range.follows || (is_open && *time <= SystemTime::now()) {
-                return false;
-            }
-            let warning = cluster.explain_clock_step(*time);
-            warning.iter().filter(|_| !is_open).for_each(|warning| add_warning(exchange, warning));
-            warning.is_none()
-        };
-        let start = if let ReadFrom::Time(time) = range.from { Some(time) } else { None };
-        Self { start: start.filter(&mut needs_check), end: range.until.time.filter(needs_check) }
-    }
-}
-
-/// After the headers, only an error can tell the client that the answer may lack events.
-fn check_clocks(cluster: &Cluster, time: SystemTime) -> Result<(), WebError> {
-    cluster.explain_clock_step(time).map_or(Ok(()), |warning| Err(WebError::unavailable(warning)))
-}
-
-/// Fails if retention has deleted the first events while the answer waited for its start time.
-fn refuse_late_start(reading: Reading) -> Result<Reading, WebError> {
-    match reading.deleted_before {
-        Some(_) => Err(WebError::unavailable(format!(
-            "{}; repeat the request to get the stored events",
-            reading.warnings.join(". ")
-        ))),
-        None => Ok(reading),
     }
 }
 
@@ -314,20 +270,12 @@ fn serve_event_source(
         opened => opened.ok().flatten(),
     };
     reading.iter().for_each(|reading| add_warnings(exchange, reading));
-    let future_end = range.until.time.filter(|time| *time > SystemTime::now());
     let mut output = Output::new(exchange.start_stream(EVENT_STREAM)?, selection, range, streams);
     output.is_event_source = true;
     loop {
         let is_finished = match &mut reading {
             // After an error, the subscriber continues where it was.
-            Some(reading) => output.run(cluster, &mut reading.subscriber).and_then(|()| {
-                if let Err(WebError::Answer { text, .. }) =
-                    output.check_end(cluster, &reading.subscriber, future_end)
-                {
-                    output.send_comment(&format!("warning: {text}"))?;
-                }
-                Ok(true)
-            }),
+            Some(reading) => output.run(cluster, &mut reading.subscriber).map(|()| true),
             None => output.open_at_start(cluster).and_then(|opened| {
                 // The headers are sent already.
                 for warning in &reading.insert(opened).warnings {
@@ -452,28 +400,6 @@ impl<'a> Output<'a> {
                 return Err(WebError::unavailable(text));
             }
         }
-    }
-
-    /// Fails if a clock step may have cut events off the answer. A node whose clock is ahead ends the read early, and can still correct its
-    /// clock. So the check first waits until this machine's clock reaches `end`.
-    fn check_end(
-        &mut self,
-        cluster: &Cluster,
-        subscriber: &Subscriber,
-        end: Option<SystemTime>,
-    ) -> Result<(), WebError> {
-        let is_at_offset =
-            self.range.until.offset.is_some_and(|offset| subscriber.position().offset >= offset);
-        // Clocks don't matter if the count or the offset has ended the answer.
-        let Some(end) = end.filter(|_| self.remaining != Some(0) && !is_at_offset) else { return Ok(()) };
-        self.flush()?;
-        while let Ok(wait) = end.duration_since(SystemTime::now()) {
-            if self.must_stop() || self.stream.is_abandoned() {
-                return Err(WebError::unavailable(format!("{STOPS}; repeat the request")));
-            }
-            std::thread::sleep(wait.min(WAIT));
-        }
-        check_clocks(cluster, end)
     }
 
     /// Buffers the event if it matches. `id` is the position after the event. Returns false when the count is reached.

@@ -72,11 +72,9 @@ impl Oldest {
         selection: &Selection,
         from: ReadFrom,
     ) -> Result<Self, WebError> {
-        let mut reading = selection.open(cluster, from, Until::default())?;
+        let reading = selection.open(cluster, from, Until::default())?;
         let passing = reading.subscriber.passing();
-        // `take` keeps `add_warnings` from adding `Tercet-Deleted-Before`. The search can find more deletions, and adds that header last.
-        let deleted_before =
-            reading.deleted_before.take().or((!passing.is_none()).then_some(passing.before.0));
+        let deleted_before = (!passing.is_none()).then_some(passing.before.0);
         let last_loss = reading.subscriber.stored().and_then(|stored| stored.lost.last());
         let deleted_before = deleted_before.max(last_loss.map(|lost| lost.next.0));
         add_warnings(exchange, &reading);
@@ -117,11 +115,8 @@ pub fn search(
         return Err(WebError::bad_input(format!("bad last '{count}': use 1 to {COUNT_MAX}")));
     }
     let mut warnings = Vec::new();
-    let until = Until { log_end: LogEnd::OfAnyNode, ..Until::default() };
+    let until = Until { log_end: LogEnd::OfNamedNode, ..Until::default() };
     let log_end = cluster.resolve_read_end(&until, &mut warnings)?.committed_last().unwrap_or(0) + 1;
-    if let Some(ReadFrom::Time(time)) = before {
-        warnings.extend(cluster.explain_clock_step(time));
-    }
     warnings.iter().for_each(|warning| add_warning(exchange, warning));
 
     let earliest = ReadFrom::At(StartAt::Earliest);

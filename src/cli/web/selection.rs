@@ -22,9 +22,6 @@ pub fn add_warning(exchange: &mut Exchange, warning: &str) {
 
 /// Adds the headers that say what a read can lack.
 pub fn add_warnings(exchange: &mut Exchange, reading: &Reading) {
-    if let Some(offset) = reading.deleted_before {
-        exchange.add_header("Tercet-Deleted-Before", &offset.to_string());
-    }
     let passing = reading.subscriber.passing();
     if !passing.is_none() {
         let cluster_id = reading.subscriber.position().cluster_id;
@@ -37,8 +34,6 @@ pub fn add_warnings(exchange: &mut Exchange, reading: &Reading) {
 pub struct Selection {
     /// The topic filters. An empty list selects all topics.
     pub topics: Vec<String>,
-    /// The read fails, instead of warning, if events from its start time on are deleted.
-    is_strict: bool,
     /// The parameter `contains`: a text that the body must contain.
     text: Option<String>,
     printer: Printer,
@@ -48,9 +43,10 @@ pub struct Selection {
 
 impl Selection {
     pub fn take(parameters: &mut Parameters) -> Result<Self, WebError> {
+        // An incomplete read always fails, so this flag has no effect.
+        parameters.take_flag("strict")?;
         Ok(Self {
             topics: std::iter::from_fn(|| parameters.take("topic")).collect(),
-            is_strict: parameters.take_flag("strict")?,
             text: parameters.take("contains"),
             printer: parameters.take_number("body_max")?.map_or(Printer::Json, Printer::Shortened),
             prefix: None,
@@ -60,7 +56,7 @@ impl Selection {
     pub fn of_changes(table: &str, prefix: &[u8]) -> Self {
         let topics = vec![table.to_owned()];
         let prefix = Some(prefix.to_vec());
-        Self { topics, is_strict: true, text: None, printer: Printer::Json, prefix }
+        Self { topics, text: None, printer: Printer::Json, prefix }
     }
 
     fn list_filters(&self) -> Vec<&str> {
@@ -72,7 +68,7 @@ impl Selection {
         let filters = &self.list_filters();
         let from = from.check(cluster)?;
         let Some(prefix) = &self.prefix else {
-            return Ok(cluster.open_read(&Read { filters, from, is_strict: self.is_strict, until })?);
+            return Ok(cluster.open_read(&Read { filters, from, until })?);
         };
         let mut warnings = Vec::new();
         // The watcher of a table must get each change, so it may not skip missing events.
@@ -91,10 +87,10 @@ impl Selection {
         Ok(cluster.open_read(&Read::new(&self.list_filters(), from))?.subscriber)
     }
 
-    /// The offset at which a read of this selection from `time` would start.
+    /// The first stored event of this selection from `time` on.
     pub fn find_time(&self, cluster: &Cluster, time: SystemTime) -> Result<u64, WebError> {
-        let reading = cluster.open_read(&Read::new(&self.list_filters(), ReadFrom::Time(time)))?;
-        Ok(reading.subscriber.position().offset)
+        cluster.check_clocks(time)?;
+        Ok(cluster.find_stored_since(&self.list_filters(), time)?.first.0)
     }
 
     pub fn matches(&self, event: &StoredEvent<'_>) -> bool {

@@ -180,12 +180,8 @@ impl Tables {
 
         let body = is_put.then(|| read_body(exchange, budget, "value", EVENT_BODY_BYTES_MAX)).transpose()?;
         let value = body.as_ref().map(|(bytes, _share)| Value { bytes: bytes.as_slice(), expiry });
-        let (Written { offset, is_new }, warning) = self.lend(name, is_put, |table| {
-            let written = write(table, key, value, &conditions)?;
-            let warnings = std::mem::take(&mut table.warnings);
-            let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
-            Ok((written, warning))
-        })?;
+        let Written { offset, is_new } =
+            self.lend(name, is_put, |table| write(table, key, value, &conditions))?;
         // The value's memory returns to the budget before the answer is sent, which a slow client can delay.
         drop(body);
 
@@ -196,7 +192,6 @@ impl Tables {
         let mut answer = json!({ "offset": offset });
         add_warning(&mut answer, expiry.and_then(explain_instant_expiry));
         add_warning(&mut answer, explain_direct_write(name).filter(|_| is_put));
-        add_warning(&mut answer, warning);
         Ok(exchange.answer(status, JSON, &to_json_line(&answer))?)
     }
 }

@@ -26,11 +26,8 @@ pub fn list(request: &Request, tables: &Tables) -> Result<Value, WebError> {
     }
     let _large = (count > COUNT_DEFAULT).then(|| tables.open_large()).transpose()?;
     // One more timer shows whether the answer is complete.
-    let (timers, warning) =
-        tables.take_turn(false, || tables.cluster.timers().list_with_warning(&filter, count + 1))?;
-    let mut answer = timers_json(&timers, count);
-    add_warning(&mut answer, warning);
-    Ok(answer)
+    let timers = tables.take_turn(false, || tables.cluster.timers().list(&filter, count + 1))?;
+    Ok(timers_json(&timers, count))
 }
 
 pub fn cancel(request: &mut Request, tables: &Tables) -> Result<Value, WebError> {

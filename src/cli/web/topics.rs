@@ -5,7 +5,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::error::{WebError, add_warning};
+use super::error::WebError;
 use super::overview::SHARED_FOR;
 use super::parameters::Parameters;
 use crate::cli::health::lists::topics_json;
@@ -18,7 +18,7 @@ struct Answer {
     at: Instant,
     filter: String,
     /// The topics, and a warning if the list can be incomplete.
-    topics: Result<(Vec<TopicStatus>, Option<String>), Error>,
+    topics: Result<Vec<TopicStatus>, Error>,
 }
 
 /// Caches the latest answer. The lock is held during the whole request, so that only one list of perhaps a million topics is in memory.
@@ -42,18 +42,17 @@ impl Topics {
         // An outdated answer is dropped before the new answer is fetched.
         last.take_if(|last| last.filter != filter || last.at.elapsed() >= SHARED_FOR);
         let answer = last.get_or_insert_with(|| Answer {
-            topics: cluster.topics_with_warning(&filter),
+            topics: cluster.topics(&filter),
             at: Instant::now(),
             filter,
         });
 
-        let (topics, warning) = answer.topics.as_ref().map_err(Error::clone)?;
+        let topics = answer.topics.as_ref().map_err(Error::clone)?;
         let start = after.map_or(0, |after| topics.partition_point(|topic| topic.name <= after));
         let topics = &topics[start..];
         let mut topics = topics.iter().filter(|topic| topic.name.ends_with(&suffix));
         let mut json = topics_json(topics.by_ref().take(count));
         json["has_more"] = topics.next().is_some().into();
-        add_warning(&mut json, warning.clone());
         Ok(json)
     }
 }

@@ -9,12 +9,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::client::admin::archive::Reader;
-use crate::client::admin::states::StateTable;
 use crate::client::admin::{Admin, Verdict, judge_consumer_error};
 use crate::client::cluster::Cluster;
-use crate::client::consumer::check_name;
 use crate::client::error::Error;
-use crate::client::error::warn::log_warnings;
+use crate::client::producer_name::check_consumer_name;
 use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
     ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, Opening, RequestErrorCode, SEARCHED_MAX,
@@ -238,48 +236,29 @@ impl Cluster {
 
     /// Deletes a consumer, and returns what was known of it. If a program opens the name again, it is a new consumer.
     ///
-    /// The consumer's [state](crate::Table::consumer) stays as it is, so the deletion of such a consumer logs a warning.
-    ///
     /// # Errors
-    /// No consumer has this name, or there is no leader in time. In the second case, the consumer may be deleted or not.
+    /// No consumer has this name, or its [state](crate::Table::consumer) has rows. Or there is no leader in time; then the consumer may be
+    /// deleted or not.
     pub fn delete_consumer(&self, name: &str) -> Result<ConsumerStatus, Error> {
-        let mut warnings = Vec::new();
-        let deleted = self.delete_consumer_with(name, &mut warnings);
-        log_warnings(&warnings);
-        deleted
+        self.delete_consumer_with(name, false)
     }
 
-    /// Like [`delete_consumer`](Self::delete_consumer), but collects the warnings, also after an error.
-    pub(crate) fn delete_consumer_with(
-        &self,
-        name: &str,
-        warnings: &mut Vec<String>,
-    ) -> Result<ConsumerStatus, Error> {
-        check_name(name)?;
-        // If both requests fail, the deletion has the more useful error. So this result is returned last.
+    /// `is_forced`: the consumer is also deleted if its state has rows. Those stay.
+    pub(crate) fn delete_consumer_with(&self, name: &str, is_forced: bool) -> Result<ConsumerStatus, Error> {
+        check_consumer_name(name)?;
         let status = self.consumer_status(name);
         let mut admin = Admin::new(self)?;
-        // The table is looked up while the consumer still exists. Without a status, this would only wait for another timeout.
-        let state = if status.is_ok() { admin.find_state(name) } else { StateTable::Unknown };
-        let deleted = admin.delete_consumer(name);
-
-        match (&status, &deleted) {
-            (Ok(_), Ok(())) => {}
-            // The leader has answered just before, so it has probably got the request.
-            (Ok(_), Err(error)) if error.is_temporary() => {
-                warnings.push(format!(
-                    "consumer '{name}' may be deleted or not; check with `tercet consumer list`"
-                ));
-            }
-            (Err(error), Ok(())) if error.is_temporary() => {
-                warnings
-                    .push(format!("consumer '{name}' is deleted, but its last position could not be read"));
-            }
-            // There is no such consumer, or the deletion has failed.
-            _ => return deleted.and(status),
+        // A publisher has no status either, and then the deletion has the more useful error.
+        if !matches!(status, Err(Error::UnknownConsumer { .. })) {
+            status.clone()?;
         }
-        warnings.extend(state.explain_unchanged("a new consumer would continue with its rows"));
-        deleted.and(status)
+        if let Some(binding) = admin.find_binding(name)?.filter(|binding| !binding.table.is_empty())
+            && (is_forced || !self.has_rows(&binding.table)?)
+        {
+            // The leader deletes no consumer that has a state.
+            admin.open_consumer(name, Opening::Rebind { filter: &binding.filter, table: "" })?;
+        }
+        admin.delete_consumer(name).and(status)
     }
 }
 
@@ -304,7 +283,7 @@ impl Admin {
 
     /// The status that is stored under this name. For a shared consumer, the status of each partition.
     fn fetch_consumer_rows(&mut self, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
-        check_name(consumer_of(name))?;
+        check_consumer_name(consumer_of(name))?;
         let rows = self.describe_consumers(name, true)?.consumers;
         if rows.is_empty() { self.partitions_of(name) } else { Ok(rows) }
     }
@@ -352,12 +331,6 @@ impl Admin {
     /// The positions that the partitions of a shared consumer have stored.
     pub(in super::super) fn positions_of(&mut self, name: &str) -> Result<Vec<u64>, Error> {
         Ok(self.partitions_of(name)?.iter().filter_map(|partition| partition.position).collect())
-    }
-
-    /// The names of a shared consumer's partitions. For any other consumer, the list has only `name`.
-    pub(in super::super) fn stored_names(&mut self, name: &str) -> Result<Vec<String>, Error> {
-        let names: Vec<_> = self.partitions_of(name)?.into_iter().map(|row| row.name).collect();
-        Ok(if names.is_empty() { vec![name.to_owned()] } else { names })
     }
 
     /// The position that is stored under exactly this name.

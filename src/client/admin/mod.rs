@@ -9,6 +9,7 @@
 pub(super) mod archive;
 #[cfg(feature = "cli")]
 pub(super) mod backup;
+mod bindings;
 pub(super) mod consumers;
 #[cfg(feature = "cli")]
 pub(super) mod erasures;
@@ -16,7 +17,6 @@ mod ids;
 #[cfg(feature = "cli")]
 pub(super) mod latency;
 pub(super) mod members;
-pub(super) mod states;
 pub(super) mod status;
 pub(super) mod topics;
 pub(super) mod transfer;
@@ -427,6 +427,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::NotYet { request_id, .. }
         | ServerMessage::ConsumerDetails { request_id, .. }
         | ServerMessage::Workers { request_id, .. }
+        | ServerMessage::Binding { request_id, .. }
         | ServerMessage::TopicRows { request_id, .. }
         | ServerMessage::ArchiveReply { request_id, .. }
         | ServerMessage::QueryReply { request_id, .. }

@@ -10,12 +10,9 @@ use crate::client::StartAt;
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::error::warn::GivenWarnings;
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{ArchivedTopic, Span, TopicCounts, TopicRow};
 use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
-
-static HIDDEN_TOPICS_WARNINGS: GivenWarnings = GivenWarnings::new();
 
 /// The events of a topic that the log and the archive keep.
 ///
@@ -52,18 +49,10 @@ impl Cluster {
     /// so use a filter if there are millions.
     ///
     /// # Errors
-    /// The filter is not valid, or there is no leader in time.
+    /// The filter is not valid, it names topics that this client may not read, or there is no leader in time. `*` lists the topics that
+    /// the client may read.
     pub fn topics(&self, filter: &str) -> Result<Vec<TopicStatus>, Error> {
-        self.topics_with_warning(filter).map(|(topics, _)| topics)
-    }
-
-    /// Also returns the warning of [`report_hidden_topics`](Self::report_hidden_topics).
-    pub(crate) fn topics_with_warning(
-        &self,
-        filter: &str,
-    ) -> Result<(Vec<TopicStatus>, Option<String>), Error> {
-        let warning =
-            self.report_hidden_topics(&Filter::parse(&[filter])?, |filter| self.may_count(filter))?;
+        self.check_listing(&Filter::parse(&[filter])?, |filter| self.may_count(filter))?;
         let end = Offset(self.last_offset()?.unwrap_or(0)).next();
         // Offset zero asks for the oldest event in the log.
         let (counts, log_start) = self.count_topics(filter, Offset::ZERO, end)?;
@@ -78,7 +67,7 @@ impl Cluster {
                 last_offset: row.last_offset.0,
                 last_written: UNIX_EPOCH + Duration::from_nanos(row.last_written_unix_ns),
             };
-        Ok((topics.rows.into_iter().map(to_status).collect(), warning))
+        Ok(topics.rows.into_iter().map(to_status).collect())
     }
 
     /// Whether the leader and the counting node both let this client read the whole filter. Each node has its own clients file.
@@ -92,27 +81,24 @@ impl Cluster {
         Ok(!is_refused)
     }
 
-    /// A warning if the filter of a list names topics that this client may not read. The first such call also logs it.
-    ///
-    /// The nodes leave these topics out without an error, so the user could take them for empty.
-    pub(in super::super) fn report_hidden_topics(
+    /// Fails if the filter of a list names topics that this client may not read. The nodes leave these topics out without an error, so the
+    /// user would take them for empty.
+    pub(in super::super) fn check_listing(
         &self,
         filter: &Filter,
         may_read: impl FnOnce(&str) -> Result<bool, Error>,
-    ) -> Result<Option<String>, Error> {
-        if self.certificate_name.is_none() || filter.matches_all() {
-            return Ok(None);
-        }
+    ) -> Result<(), Error> {
+        let Some(client) = self.certificate_name.as_ref().filter(|_| !filter.matches_all()) else {
+            return Ok(());
+        };
         let filter = filter.text();
         if may_read(filter)? {
-            return Ok(None);
+            return Ok(());
         }
-        let warning = format!(
-            "this client has no permission to read all of '{filter}', so the result can be incomplete; use another certificate, or \
-             change the clients file of the nodes"
+        let text = format!(
+            "'{client}' may not read all of '{filter}'; use '*' to list what it may read, or change the clients file of the nodes"
         );
-        HIDDEN_TOPICS_WARNINGS.warn_once(warning.clone());
-        Ok(Some(warning))
+        Err(Error::NotAllowed { text })
     }
 
     /// Whether this client may read all topics. False also if the request fails.

@@ -2,19 +2,21 @@
 //!
 //! A search of the log alone is not enough, for three reasons. First, the leader's clock may not have reached the time, so earlier
 //! events can still follow: the call waits. Second, retention may have deleted events of that time: the call searches the archive, and
-//! reports what is missing. Third, a leader's clock may have gone back, so that the times are out of order: the call warns.
+//! fails if some are missing. Third, a leader's clock may have gone back, so that the times are out of order: the call fails.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::base::ids::Offset;
 use crate::base::units::utc_text;
 use crate::client::admin::archive::Reader;
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::cluster::check::{CHECK_INTERVAL, Check};
 use crate::client::error::Error;
-use crate::client::error::warn::{log_warnings, warn};
+use crate::client::error::warn::log_warnings;
 use crate::client::subscriber::filter::Filter;
 use crate::client::system::unix_ns;
+use crate::entry::{Span, TopicRow};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion};
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 
@@ -38,25 +40,17 @@ impl Cluster {
     /// The time is that of the leader's clock. If that has not reached it, the call waits, unless it would take longer than the
     /// cluster's [timeout](Self::with_timeout): then it returns the offset of the next event at once.
     ///
-    /// If retention has deleted events of that time, this logs a warning, and returns the oldest event that is kept. For a start,
-    /// prefer [`offset_since_in`](Self::offset_since_in). It also logs a warning if a leader's clock went back over that time.
+    /// This searches only the log. For a start, prefer [`offset_since_in`](Self::offset_since_in). `UNIX_EPOCH` gives the log's start.
     ///
     /// # Errors
-    /// There is no leader in time.
+    /// There is no leader in time. [`TimeTrimmed`](Error::TimeTrimmed): retention has deleted events of that time.
+    /// [`WrongClock`](Error::WrongClock): a leader's clock went back over that time.
     pub fn offset_at(&self, time: SystemTime) -> Result<u64, Error> {
         let offset = self.wait_for_time(time)?;
-        self.warn_if_deleted(time, offset);
-        log_warnings(self.explain_clock_step(time).as_slice());
-        Ok(offset)
-    }
-
-    /// Like [`offset_since_in`](Self::offset_since_in) for all topics, but it searches only the log. The Python client needs it.
-    #[doc(hidden)]
-    pub fn offset_since(&self, time: SystemTime) -> Result<u64, Error> {
-        let mut warnings = Vec::new();
-        let offset = self.wait_for_start(time, &mut warnings)?;
-        log_warnings(&warnings);
-        self.check_kept(time, offset).map(|()| offset)
+        if time != UNIX_EPOCH {
+            self.check_kept(time, offset)?;
+        }
+        self.check_clocks(time).map(|()| offset)
     }
 
     /// Like [`offset_at`](Self::offset_at), but a reader of these filters that starts there misses no event. It also finds the events of
@@ -74,11 +68,13 @@ impl Cluster {
     /// Also [`TimeTrimmed`](Error::TimeTrimmed): retention may have deleted events of these filters from this time on. The error has the
     /// oldest offset from which on none is missing.
     pub fn offset_since_in(&self, filters: &[&str], time: SystemTime) -> Result<u64, Error> {
-        self.offset_since_of(Reader::Filter(Filter::parse(filters)?.text()), time)
+        let mut warnings = Vec::new();
+        let found = self.find_offset_since_in(filters, time, &mut warnings);
+        log_warnings(&warnings);
+        found
     }
 
     /// Like `offset_since_in`, but the caller shows the warnings.
-    #[cfg(feature = "cli")]
     pub(crate) fn find_offset_since_in(
         &self,
         filters: &[&str],
@@ -88,14 +84,18 @@ impl Cluster {
         self.find_offset_since(Reader::Filter(Filter::parse(filters)?.text()), time, warnings)
     }
 
-    fn offset_since_of(&self, reader: Reader<'_>, time: SystemTime) -> Result<u64, Error> {
-        let mut warnings = Vec::new();
-        let found = self.find_offset_since(reader, time, &mut warnings);
-        log_warnings(&warnings);
-        found
+    pub(in super::super) fn find_offset_since(
+        &self,
+        reader: Reader<'_>,
+        time: SystemTime,
+        warnings: &mut Vec<String>,
+    ) -> Result<u64, Error> {
+        let offset = self.find_first_since(reader, time, warnings)?;
+        self.check_clocks(time).map(|()| offset)
     }
 
-    pub(in super::super) fn find_offset_since(
+    /// The first event from `time` on, even if earlier times follow it.
+    pub(in super::super) fn find_first_since(
         &self,
         reader: Reader<'_>,
         time: SystemTime,
@@ -113,11 +113,20 @@ impl Cluster {
 
         // The log doesn't have all events from this time on, but the archive may have those of this reader.
         let start = Admin::new(self)?.find_in_archive(reader, unix_ns(time))?;
-        if start.is_complete {
+        if start.is_complete || self.are_deleted_older(reader, time, start.offset) {
             Ok(start.offset)
         } else {
             Err(Error::TimeTrimmed { time, first_offset: start.offset })
         }
+    }
+
+    /// Whether the topic lists show that the reader has no event of this time or later before the offset `end`.
+    fn are_deleted_older(&self, reader: Reader<'_>, time: SystemTime, end: u64) -> bool {
+        let Reader::Filter(filter) = reader else { return false };
+        let is_no_loss =
+            |row: &TopicRow| row.first_offset.0 >= end || row.last_written_unix_ns < unix_ns(time);
+        let rows = self.list_deleted(filter, Span::new(Offset(1), Offset(end)));
+        rows.is_some_and(|rows| rows.iter().all(|(_, row)| is_no_loss(row)))
     }
 
     /// Whether the archive has an event from `time` on, although the log has an earlier event. A wrong clock can cause that. `offset` is
@@ -145,51 +154,24 @@ impl Cluster {
         }
     }
 
-    /// A warning unless the events before and after this time are known to be in order.
+    /// Fails unless the events before and after this time are known to be in order.
     #[doc(hidden)]
-    #[must_use]
-    pub fn explain_clock_step(&self, time: SystemTime) -> Option<String> {
+    pub fn check_clocks(&self, time: SystemTime) -> Result<(), Error> {
         if time == UNIX_EPOCH {
-            return None;
+            return Ok(());
         }
-        let cluster = self.clone().with_timeout(CLOCK_CHECK_TIMEOUT.min(self.timeout));
         let question = ArchiveQuestion::ClockStep { unix_ns: unix_ns(time) };
-        let found = Admin::new(&cluster).and_then(|mut admin| {
-            admin.ask_archive(question, |answer| match *answer {
-                ArchiveAnswer::ClockStep { offset, from_unix_ns, to_unix_ns } => {
-                    // Offset zero means that the leader knows no clock step over this time.
-                    let step = || describe_clock_step(offset.0, from_unix_ns, to_unix_ns);
-                    Some(Verdict::Done((offset.0 > 0).then(step)))
-                }
-                _ => None,
-            })
-        });
-        let time = utc_text(time);
-        match found {
-            Ok(step) => step.map(|step| {
-                format!("{step}, so a read that starts or ends at {time} can lack events or have others; read by offsets")
-            }),
-            Err(error) => Some(format!("cannot check that the events around {time} are in order: {error}")),
-        }
-    }
-
-    /// The same as [`offset_since_in`](Self::offset_since_in) for the filter of a consumer.
-    #[doc(hidden)]
-    pub fn offset_since_for(&self, consumer: &str, time: SystemTime) -> Result<u64, Error> {
-        let names = Admin::new(self)?.stored_names(consumer)?;
-        // `names` is never empty. All partitions must use one filter, so the first partition stands for all.
-        self.offset_since_of(Reader::Consumer(&names[0]), time)
-    }
-
-    /// Turns [`TimeTrimmed`](Error::TimeTrimmed) into a warning, and the oldest offset.
-    #[doc(hidden)]
-    pub fn start_anyway(found: Result<u64, Error>) -> Result<u64, Error> {
-        let Err(Error::TimeTrimmed { time, first_offset }) = found else { return found };
-        // `UNIX_EPOCH` only asks for the oldest stored event, so it needs no warning.
-        if time != UNIX_EPOCH {
-            warn(format_args!("warning: {}", explain_deleted_time(time, first_offset)));
-        }
-        Ok(first_offset)
+        Admin::new(self)?.ask_archive(question, |answer| match *answer {
+            // The leader knows no clock step over this time.
+            ArchiveAnswer::ClockStep { offset: Offset::ZERO, .. } => Some(Verdict::Done(())),
+            ArchiveAnswer::ClockStep { offset, from_unix_ns, to_unix_ns } => {
+                let step = describe_clock_step(offset.0, from_unix_ns, to_unix_ns);
+                let text =
+                    format!("{step}, so no single offset stands for {}; read by offsets", utc_text(time));
+                Some(Verdict::Failed(Error::WrongClock { text }))
+            }
+            _ => None,
+        })
     }
 
     /// Fails if retention may have deleted events from `time` on. `offset` is the log's first event from that time on.
@@ -201,21 +183,6 @@ impl Cluster {
             return Ok(());
         }
         Err(Error::TimeTrimmed { time, first_offset })
-    }
-
-    fn warn_if_deleted(&self, time: SystemTime, offset: u64) {
-        if time != UNIX_EPOCH {
-            // After another error, it is unknown whether events were deleted. The offset is still valid.
-            let _ = Self::start_anyway(self.check_kept(time, offset).map(|()| offset));
-        }
-    }
-
-    /// The oldest event from which on none is missing for this reader.
-    pub(in super::super) fn first_offset_for(&self, reader: Reader<'_>) -> Result<u64, Error> {
-        if self.first_offset()? == 1 {
-            return Ok(1);
-        }
-        Ok(Admin::new(self)?.find_in_archive(reader, 0)?.offset)
     }
 
     /// The oldest event in the leader's log. If that log has no event, the offset of the next event.
@@ -230,7 +197,6 @@ impl Cluster {
     /// Like `wait_for_time`, and adds the warnings for a reader that starts there.
     fn wait_for_start(&self, time: SystemTime, warnings: &mut Vec<String>) -> Result<u64, Error> {
         if let Some(offset) = self.wait_within_timeout(time)? {
-            warnings.extend(self.explain_clock_step(time));
             return Ok(offset);
         }
         let offset = self.offset_now(time)?;
@@ -294,13 +260,6 @@ pub(in super::super) fn judge_offset<T>(
         }
         _ => None,
     }
-}
-
-pub(in super::super) fn explain_deleted_time(time: SystemTime, first_offset: u64) -> String {
-    format!(
-        "the log doesn't reach back to {}: retention has deleted the events before offset {first_offset}",
-        utc_text(time)
-    )
 }
 
 fn describe_clock_step(offset: u64, from_unix_ns: u64, to_unix_ns: u64) -> String {

@@ -17,7 +17,7 @@ use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
 use crate::client::requests::queue::Answer;
-use crate::entry::{PARTITIONS, checked_events};
+use crate::entry::{PARTITIONS, Replay};
 use crate::protocol::client::{Advance, ClientMessage, ConsumerOpened};
 
 struct Request {
@@ -79,6 +79,7 @@ pub(super) struct Advances {
     next_sequence: Sequence,
     /// The lease's number of renewals when the partition was opened.
     renewals: u32,
+    replay: Replay,
     /// The stored count of attempts at the opening.
     inherited_attempts: u32,
     /// The position and attempts of the last request since the opening, answered or not.
@@ -110,6 +111,7 @@ impl Advances {
         self.producer_id = opened.producer_id;
         self.epoch = opened.epoch;
         self.renewals = renewals;
+        self.replay = opened.replay;
         self.next_sequence = opened.next_sequence.max(Sequence(1));
         self.inherited_attempts = opened.attempts;
         self.last = Progress { position: opened.position, attempts: opened.attempts };
@@ -124,6 +126,10 @@ impl Advances {
 
     pub const fn producer_id(&self) -> ProducerId {
         self.producer_id
+    }
+
+    pub const fn replay(&self) -> Replay {
+        self.replay
     }
 
     pub const fn epoch(&self) -> Epoch {
@@ -154,12 +160,6 @@ impl Advances {
 
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
-    }
-
-    /// The table of each row in the unanswered requests.
-    pub fn tables(&self) -> impl Iterator<Item = &str> {
-        let events = self.list.iter().flat_map(|request| checked_events(&request.outputs));
-        events.filter_map(|event| event.row()).map(|row| row.table)
     }
 
     pub fn has_unsent(&self) -> bool {

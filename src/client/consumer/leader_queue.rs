@@ -22,7 +22,7 @@ use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{Links, Waker};
-use crate::client::requests::queue::{Queue, Requests};
+use crate::client::requests::queue::{Queue, Requests, SHORT_WAIT};
 use crate::client::system::ns;
 use crate::entry::partitions_in;
 use crate::protocol::client::Purpose;
@@ -194,7 +194,7 @@ impl LeaderQueue {
         }
         let Some(refusal) = self.queue.requests.take_refusal() else { return Ok(()) };
         // A last request stores the position before the refused outputs. This waits up to a second for its answer.
-        self.queue.finish();
+        self.queue.finish(SHORT_WAIT);
         // Other partitions may have got the same refusal meanwhile.
         self.queue.requests.take_refusal();
         self.has_refused_outputs = true;
@@ -302,9 +302,9 @@ impl LeaderQueue {
         self.end_turn().and(result)
     }
 
-    /// Waits a little for the last answers.
+    /// Waits a little for the last answers. Without them, events only come again.
     pub(super) fn finish(&mut self) {
-        self.queue.finish();
+        self.queue.finish(SHORT_WAIT);
         // The queue keeps the error, and `check` returns it later.
         let _ = self.end_turn();
     }

@@ -45,7 +45,6 @@ use std::time::Duration;
 
 use self::background::Handle;
 pub use self::batch::Batch;
-pub(super) use self::open::check_name;
 pub use self::outputs::Outputs;
 use self::readers::Readers;
 pub use self::run::Reject;

@@ -12,7 +12,7 @@ use super::leader_queue::LeaderQueue;
 use super::outputs::dead_letter_topic;
 use super::partitions::{BEHIND, FRONT};
 use super::readers::Readers;
-use super::worker::{Worker, stored_filter};
+use super::worker::Worker;
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::admin::archive::Reader;
@@ -20,11 +20,12 @@ use crate::client::cluster::Cluster;
 use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
+use crate::client::producer_name::check_consumer_name;
 use crate::client::read::{Read, ReadFrom};
 use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::client::table::{State, Table};
-use crate::entry::{PARTITIONS, Passing, target_topic, validate_topic};
+use crate::entry::{PARTITIONS, Passing};
 use crate::protocol::client::Opening;
 
 impl Cluster {
@@ -37,7 +38,7 @@ impl Cluster {
     /// of the nodes), and a publisher can't use the same name.
     ///
     /// # Errors
-    /// The name or the filter is not allowed, unread events were deleted, the log doesn't have the
+    /// The name or the filter is not allowed, the consumer has further topics or a state, unread events were deleted, the log doesn't have the
     /// offset where a new consumer starts, or there is no leader in time.
     pub fn consumer(&self, name: &str, start: StartAt, filter: &str) -> Result<Consumer, Error> {
         self.consumer_of(name, start, &[filter])
@@ -101,7 +102,7 @@ impl Cluster {
 }
 
 impl Table {
-    /// Like [`Cluster::consumer_of`], for a consumer whose state is this table. It alone may write it. [`Outputs::get`](crate::Outputs::get)
+    /// Like [`Cluster::consumer_of`], for a consumer whose state is this table. The cluster refuses other writers. [`Outputs::get`](crate::Outputs::get)
     /// reads it, and rows that it puts are written together with its position.
     ///
     /// ```no_run
@@ -140,24 +141,6 @@ impl Table {
     }
 }
 
-/// A consumer's name must also be valid in the topic `NAME.dead-letter`.
-pub(in super::super) fn check_name(name: &str) -> Result<(), Error> {
-    if let Some((consumer, _)) = name.rsplit_once('*').filter(|(_, number)| number.parse::<u32>().is_ok()) {
-        return Err(Error::BadName(format!(
-            "bad consumer name '{}': use '{}'. Its partitions 0 to 63 can only be shown and reset one by one",
-            name.escape_debug(),
-            consumer.escape_debug()
-        )));
-    }
-    let is_valid = !name.is_empty() && validate_topic(&dead_letter_topic(name)).is_ok();
-    is_valid.then_some(()).ok_or_else(|| {
-        Error::BadName(format!(
-            "bad consumer name '{}': use 1 to 243 bytes without spaces, control characters and '*'",
-            name.escape_debug()
-        ))
-    })
-}
-
 /// The consumer that a program asks for.
 struct Wanted<'a> {
     name: &'a str,
@@ -169,17 +152,11 @@ struct Wanted<'a> {
 
 fn open(cluster: &Cluster, wanted: &Wanted<'_>) -> Result<Consumer, Error> {
     let name = wanted.name;
-    check_name(name)?;
+    check_consumer_name(name)?;
     let filter = Filter::parse(wanted.read.filters)?;
     if filter.names(&dead_letter_topic(name)) {
         warn(format_args!(
             "consumer '{name}' doesn't receive its own dead letters; use another name to read them"
-        ));
-    }
-    if filter.matches_all() && filter.names_any_timers() {
-        warn(format_args!(
-            "warning: the rows of timers don't count as waiting events of consumer '{name}', because it also reads all topics; to \
-             monitor them, use a separate consumer"
         ));
     }
     cluster.retry("consumer", name, || open_once(cluster, wanted, &filter))
@@ -206,14 +183,13 @@ fn begin_new(
     if let ReadFrom::At(StartAt::Offset(offset)) = from {
         cluster.check_offset(offset, Reader::Filter(filter.text()))?;
     }
-    let subscriber = cluster.open_start(filter, from, wanted.read.is_strict)?.into_subscriber();
+    let subscriber = cluster.open_start(filter, from)?.into_subscriber();
     let position = Offset(subscriber.position().offset);
     let passing = subscriber.passing();
     // Before that offset, the consumer gets only the kept tables. The warning comes first, because only a new consumer gives it.
     let first_complete = position.max(passing.before);
     if from == ReadFrom::At(StartAt::Earliest) && first_complete > Offset(1) {
-        let is_hidden = |other: &str| target_topic(other).is_some() && !filter.names_timers(other);
-        let is_read = |other: &str| other != wanted.table && filter.matches(other) && !is_hidden(other);
+        let is_read = |other: &str| other != wanted.table && filter.matches(other);
         cluster.warn_of_deleted_rows(wanted.name, is_read);
     }
 
@@ -225,7 +201,7 @@ fn begin_new(
         position,
         passing,
         is_shared: wanted.is_shared,
-        filter: stored_filter(filter.text()),
+        filter: filter.text(),
         table: wanted.table,
     };
     let stored = admin.open_consumer(wanted.name, opening)?;
@@ -234,48 +210,14 @@ fn begin_new(
     Ok(is_own.then_some(Begun { subscriber, is_stored: true }))
 }
 
-/// Warns if a table may not agree with the consumer's position. `start` is `None` for a known consumer. `has_rows` is about the wanted
-/// table.
-///
-/// Each opening replaces the stored name of the state. After an opening without the state, a reset can't warn of that table. So the next
-/// program that names the table gets the warning.
-fn check_state(
-    admin: &mut Admin,
-    wanted: &Wanted<'_>,
-    start: Option<ReadFrom>,
-    has_rows: bool,
-) -> Result<(), Error> {
-    let Wanted { name, table, .. } = *wanted;
-    let stored = admin.find_state_table(name)?;
-    if let Some(stored) = stored.as_deref().filter(|stored| *stored != table) {
-        warn(format_args!(
-            "warning: this program opens consumer '{name}' without its state, the table '{stored}'. So the table will lack the events \
-             that this program handles. If that is a mistake, stop the program, and correct the table's rows for any such events"
-        ));
-    }
-    if start.is_none() && !table.is_empty() && stored.as_deref() != Some(table) {
-        warn(format_args!(
-            "warning: consumer '{name}' has last run without the state '{table}', so the table lacks the events of that time, unless \
-             a reset repeats them. Stop any copy that still runs without the state. If the table has older rows and the consumer was \
-             reset, events can also count twice; then correct the rows"
-        ));
-    }
-    let reads_old_events = start == Some(wanted.read.from) && start != Some(ReadFrom::At(StartAt::Latest));
-    if has_rows && reads_old_events {
-        warn(format_args!(
-            "warning: the consumer '{name}' is new and reads old events, but its state '{table}' has rows already; if these include \
-             those events, they count twice. Then use a new table, or start at the latest event"
-        ));
-    }
-    Ok(())
-}
-
 fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<Consumer, Error> {
     let Wanted { name, is_shared, table, .. } = *wanted;
-    let state = (!table.is_empty()).then(|| State::open(cluster, name, is_shared, table)).transpose()?;
+    let state = (!table.is_empty()).then(|| State::open(cluster, is_shared, table)).transpose()?;
     let mut admin = Admin::new(cluster)?;
     let start = choose_start(&mut admin, name, is_shared, wanted.read.from)?;
-    check_state(&mut admin, wanted, start, state.as_ref().is_some_and(|opened| opened.has_rows))?;
+    if start.is_some() && state.is_some() {
+        cluster.check_new_state(table)?;
+    }
 
     let begun = match start {
         Some(from) => begin_new(cluster, &mut admin, wanted, filter, from)?,
@@ -307,7 +249,7 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
     let waker = leader.waker();
     let mut readers = Readers::new(list);
     let unstored_start = must_store_start.then_some(Offset(position.offset));
-    let mut engine = Engine::new(leader, unstored_start, state.map(|opened| opened.state));
+    let mut engine = Engine::new(leader, unstored_start, state);
     let standby =
         engine.wait_until_open(&mut readers, &mut admin, || Standby::add(position.cluster_id, name));
     // After an error, dropping the consumer stores what was opened.

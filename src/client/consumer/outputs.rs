@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::partitions::Progress;
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX, WRITES_MAX};
-use crate::client::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write};
+use crate::client::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
 use crate::client::error::Error;
 use crate::client::publisher::Event;
 use crate::client::subscriber::StoredEvent;
@@ -254,12 +254,6 @@ impl Outputs {
         }
     }
 
-    /// The tables that the outputs change.
-    pub(super) fn tables(&self) -> impl Iterator<Item = &str> {
-        let bytes = if self.has_rows { &self.bytes[..] } else { &[] };
-        checked_events(bytes).filter_map(|event| event.row()).map(|row| row.table)
-    }
-
     fn add(&mut self, event: Event<'_>, has_time: bool) -> Result<(), Error> {
         let exceeded = Error::TooManyOutputs { offset: self.event.0, is_of_service: self.position.is_none() };
         // A service that could publish more would replay its old events differently.
@@ -272,7 +266,11 @@ impl Outputs {
         warn_of_direct_write(event.topic, row.as_ref());
         if let Some(row) = row {
             check_key(row.key)?;
-            // The program has copied a row with a due time. The copy must not fire, so it is added with a time that doesn't count.
+            // A service must compute the same outputs as in earlier releases, so its copy has no expiry.
+            if let Some(expiry) = DueTime::of_copy(&row).filter(|_| !has_time && self.position.is_some()) {
+                return self
+                    .send_timed(event.with_attributes(&without_time(&event)), Timing::Expiring(expiry));
+            }
             if !has_time && let Some(attributes) = disarm_copy(&event, &row, &self.writer) {
                 return self.add(event.with_attributes(&attributes), false);
             }

@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::advances::Advances;
 use super::partitions::{BEHIND, FRONT, NEAR, Partitions, Retry, State};
-use super::worker::Worker;
-use crate::base::ids::{Offset, ProducerId};
+use super::requests::ConsumerRequests;
+use crate::base::ids::Offset;
 use crate::client::error::Error;
 use crate::client::subscriber::{KeptEvent, Passed, StoredEvent, Subscriber};
 use crate::client::wait::sealed::Wait;
@@ -64,9 +65,11 @@ impl Readers {
         &mut self.list[FRONT]
     }
 
-    pub fn exclude_outputs(&mut self, worker: &Worker, id: ProducerId) {
+    pub fn exclude_outputs(&mut self, requests: &ConsumerRequests) {
+        let worker = requests.worker();
         for reader in &mut self.list {
-            reader.exclude_outputs(worker.name(), worker.is_shared(), id);
+            let replays = requests.advances().iter().map(Advances::replay).collect();
+            reader.exclude_outputs(worker.name(), worker.is_shared(), requests.first_producer_id(), replays);
         }
     }
 

@@ -9,8 +9,7 @@
 //! `work` is the heartbeat, whose reply assigns the partitions for a limited time (the *lease*). Two other requests change the cluster:
 //! opening a partition fences its earlier program, and an *advance* stores a position with the events that the handler has published.
 //!
-//! Two requests only read. `ListTerms` checks that a new leader's log has the events that the consumer has passed. [`OwnerCheck`] warns if
-//! an output writes the state of another consumer.
+//! `ListTerms` only reads. It checks that a new leader's log has the events that the consumer has passed.
 
 use std::time::Duration;
 
@@ -26,7 +25,6 @@ use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::subscriber::Passed;
-use crate::client::table::owners::OwnerCheck;
 use crate::entry::{PARTITIONS, partition_name, partitions_in};
 use crate::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, RequestErrorCode, ServerMessage,
@@ -72,8 +70,6 @@ pub(super) struct ConsumerRequests {
     checked_term: Term,
     /// A request for the leader's terms waits for its answer.
     is_checking: bool,
-    /// Warns if an output writes a table that is the state of another consumer.
-    owners: OwnerCheck,
 }
 
 impl Requests for ConsumerRequests {
@@ -93,7 +89,6 @@ impl Requests for ConsumerRequests {
 
     fn rewind(&mut self) {
         partitions_in(self.storing).for_each(|partition| self.advances[partition].rewind());
-        self.owners.rewind(self.advances.iter().flat_map(Advances::tables));
         self.opening_sent = 0;
         self.is_checking = false;
         self.hold = None;
@@ -104,7 +99,6 @@ impl Requests for ConsumerRequests {
     fn send(&mut self, links: &mut Links, link: LinkRef) {
         let may_retry = self.take_retry(links);
         self.worker.send(self.hold.is_some(), links, link);
-        self.owners.send(links, link);
 
         // Opening a partition fences the program that has it, so this needs a valid assignment.
         let unsent = self.opening & !self.opening_sent & self.worker.lease().assigned();
@@ -168,7 +162,6 @@ impl Requests for ConsumerRequests {
                 }
                 self.hold(request_id, text, links.now_ns());
             }
-            ServerMessage::QueryReply { outcome, .. } => self.owners.on_reply(outcome, self.worker.name()),
             _ => return Ok(Answer::Unexpected),
         }
         Ok(Answer::Nothing)
@@ -193,7 +186,6 @@ impl ConsumerRequests {
             passed: Passed::default(),
             checked_term: Term::ZERO,
             is_checking: false,
-            owners: OwnerCheck::default(),
         }
     }
 
@@ -304,9 +296,6 @@ impl ConsumerRequests {
 
     /// Adds a request for a position and its attempts, with which `done` more events are done. The outputs are written with it.
     pub fn add(&mut self, partition: usize, to: Progress, done: usize, outputs: Option<Outputs>) {
-        for table in outputs.iter().flat_map(Outputs::tables) {
-            self.owners.note_row(table);
-        }
         self.advances[partition].add(to, done, outputs, &mut self.load);
         self.storing |= 1 << partition;
     }

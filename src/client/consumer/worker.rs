@@ -72,11 +72,6 @@ pub(super) struct Worker {
     other: Option<OtherProgram>,
 }
 
-/// The filter as the cluster stores it. There, an empty text means that the filter is unknown.
-pub(super) const fn stored_filter(filter: &str) -> &str {
-    if filter.is_empty() { "*" } else { filter }
-}
-
 impl Worker {
     pub fn new(name: &str, filter: &str, is_shared: bool, is_new: bool, system: &dyn System) -> Self {
         Self {
@@ -84,7 +79,7 @@ impl Worker {
             is_shared,
             is_new,
             id: system.random(),
-            filter: stored_filter(filter).to_owned(),
+            filter: filter.to_owned(),
             table: String::new(),
             has_warned: false,
             resets: 0,

@@ -54,6 +54,7 @@ pub enum ErrorKind {
 impl Error {
     /// What can be done about it.
     #[must_use]
+    #[allow(clippy::too_many_lines, reason = "a plain list of all errors")]
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::NoNodeReachable { .. }
@@ -78,6 +79,7 @@ impl Error {
             | Self::WrongPort { .. }
             | Self::Tls { .. }
             | Self::Refused { .. }
+            | Self::NotAllowed { .. }
             | Self::NeedsUpgrade { .. } => ErrorKind::Refused,
             Self::Fenced { .. }
             | Self::IdentityExpired { .. }
@@ -92,6 +94,7 @@ impl Error {
             | Self::AcksNotTaken { .. } => ErrorKind::LimitReached,
             Self::UnknownProducer { .. }
             | Self::UnknownConsumer { .. }
+            | Self::UnknownLetter { .. }
             | Self::UnknownMember { .. }
             | Self::DeletedUnread { .. }
             | Self::TimeTrimmed { .. }
@@ -117,12 +120,45 @@ impl Error {
             | Self::NotCaughtUp { .. }
             | Self::NoQuorumWithout { .. }
             | Self::Conflict { .. }
+            | Self::WrongClock { .. }
+            | Self::NeedsChoice { .. }
             | Self::LockLost { .. }
             | Self::ChangeInProgress => ErrorKind::Conflict,
             Self::IdReused { .. } => ErrorKind::IdReused,
             Self::SequenceReused { .. } => ErrorKind::SequenceReused,
             Self::Interrupted => ErrorKind::Interrupted,
             Self::Forked | Self::System { .. } => ErrorKind::System,
+        }
+    }
+
+    /// The exit code of the command `tercet`: 3 for no node, leader or progress in time, 2 for mistakes of the user, 4
+    /// for lost, reordered or corrupt data, 5 after an interruption, 1 for the rest.
+    #[must_use]
+    pub const fn exit_code(&self) -> u8 {
+        match self {
+            Self::NotAcknowledged { reason, .. }
+            | Self::NotFlushed { reason, .. }
+            | Self::UnknownResult { reason } => reason.exit_code(),
+            Self::NoNewIncarnation { .. }
+            | Self::IncarnationNotSeen { .. }
+            | Self::MemberWorks { .. }
+            | Self::NotCaughtUp { .. }
+            | Self::NoQuorumWithout { .. }
+            | Self::ChangeInProgress
+            | Self::TablesFull { .. }
+            | Self::IdsFull { .. } => 3,
+            Self::WrongCluster { .. }
+            | Self::WrongPort { .. }
+            | Self::Tls { .. }
+            | Self::SequenceGap { .. } => 2,
+            Self::QueryFailed { .. } | Self::ReadFailed { .. } => 1,
+            _ => match self.kind() {
+                ErrorKind::BadInput | ErrorKind::IdReused | ErrorKind::SequenceReused => 2,
+                ErrorKind::Unavailable => 3,
+                ErrorKind::DataLoss => 4,
+                ErrorKind::Interrupted => 5,
+                _ => 1,
+            },
         }
     }
 }

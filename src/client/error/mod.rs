@@ -337,7 +337,7 @@ pub enum Error {
     ///
     /// Or this program has taken over with [an old state](crate::Outputs::is_takeover). Then start it again.
     #[error(
-        "consumer '{name}' was opened again elsewhere (epoch {epoch}); let only one program use the name"
+        "consumer '{name}' was opened again elsewhere, or its state was corrected (epoch {epoch}); let only one program use the name"
     )]
     #[non_exhaustive]
     ConsumerFenced {
@@ -367,7 +367,7 @@ pub enum Error {
     #[error(
         "consumer '{name}' is at offset {position}, but events before {first_offset} are missing: {} continue with `{}`",
         describe_deleted(first_offset.saturating_sub(*position), filter, *matching),
-        reset_command(name, "earliest")
+        reset_command(name, "next")
     )]
     #[non_exhaustive]
     DeletedUnread {
@@ -453,6 +453,35 @@ pub enum Error {
         time: SystemTime,
         /// The oldest offset that is kept.
         first_offset: u64,
+    },
+    /// The client may not read some of the topics that it has named.
+    #[error("{text}")]
+    #[non_exhaustive]
+    NotAllowed {
+        /// The client and the topics.
+        text: String,
+    },
+    /// No dead letter is at the named offset.
+    #[error("{text}")]
+    #[non_exhaustive]
+    #[doc(hidden)]
+    UnknownLetter {
+        /// The consumer and the offset.
+        text: String,
+    },
+    /// The times of events are out of order around the start or the end of a read.
+    #[error("{text}")]
+    #[non_exhaustive]
+    WrongClock {
+        /// What is wrong, and at which offset.
+        text: String,
+    },
+    /// A change of a consumer was not made, because it would repeat or lose events, or another one has begun.
+    #[error("{text}")]
+    #[non_exhaustive]
+    NeedsChoice {
+        /// The danger, and the commands that decide.
+        text: String,
     },
     /// A node can't read its log.
     #[error(
@@ -645,6 +674,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// A node of release 0.5 lets a reader of all topics start only after the last missing event.
+    pub(super) fn skips_kept_events() -> Self {
+        let text = "a node of release 0.5 would skip the kept events for a reader of all topics; name the topics, or upgrade all nodes";
+        Self::NeedsUpgrade { text: text.to_owned() }
+    }
+
     /// Whether no node, leader or progress was found in time. The client remains usable, so repeat the call. Nothing then happens
     /// twice:
     ///
@@ -669,82 +704,6 @@ impl Error {
     #[must_use]
     pub fn for_watcher(self) -> Self {
         if matches!(self, Self::Trimmed { .. }) { Self::ChangesDeleted } else { self }
-    }
-
-    /// The exit code of the command `tercet`: 3 for no node, leader or progress in time, 2 for mistakes of the user, 4
-    /// for lost, reordered or corrupt data, 5 after an interruption, 1 for the rest.
-    #[must_use]
-    pub const fn exit_code(&self) -> u8 {
-        match self {
-            Self::NotAcknowledged { reason, .. }
-            | Self::NotFlushed { reason, .. }
-            | Self::UnknownResult { reason } => reason.exit_code(),
-            Self::Interrupted => 5,
-            Self::NoNodeReachable { .. }
-            | Self::NotAccepted { .. }
-            | Self::NoLeader { .. }
-            | Self::NoProgress { .. }
-            | Self::Unreachable { .. }
-            | Self::NoNewIncarnation { .. }
-            | Self::IncarnationNotSeen { .. }
-            | Self::MemberWorks { .. }
-            | Self::NotCaughtUp { .. }
-            | Self::NoQuorumWithout { .. }
-            | Self::ChangeInProgress
-            | Self::NotReady { .. }
-            | Self::TablesFull { .. }
-            | Self::IdsFull { .. }
-            | Self::NoAnswer { .. } => 3,
-            Self::BadServers { .. }
-            | Self::WrongCluster { .. }
-            | Self::WrongPosition { .. }
-            | Self::OffsetBeyondEnd { .. }
-            | Self::WrongPort { .. }
-            | Self::Tls { .. }
-            | Self::BadCertificate { .. }
-            | Self::EventTooLarge { .. }
-            | Self::TooManyOutputs { .. }
-            | Self::NotBegun
-            | Self::BadName(_)
-            | Self::BadAddress { .. }
-            | Self::SequenceGap { .. } => 2,
-            Self::IdReused { .. } | Self::SequenceReused { .. } => 2,
-            Self::Corrupt { .. }
-            | Self::OffsetGap { .. }
-            | Self::BadCopy { .. }
-            | Self::BeyondEnd { .. }
-            | Self::EventsLost { .. } => 4,
-            Self::Refused { .. }
-            | Self::Conflict { .. }
-            | Self::LockLost { .. }
-            | Self::Fenced { .. }
-            | Self::IdentityExpired { .. }
-            | Self::TooManyProducers { .. }
-            | Self::UnknownProducer { .. }
-            | Self::NotDeleted { .. }
-            | Self::ConsumerFenced { .. }
-            | Self::ConsumerReset { .. }
-            | Self::UnknownConsumer { .. }
-            | Self::DeletedUnread { .. }
-            | Self::NeedsUpgrade { .. }
-            | Self::QueryFailed { .. }
-            | Self::AcksNotTaken { .. }
-            | Self::Trimmed { .. }
-            | Self::ChangesDeleted
-            | Self::TimeTrimmed { .. }
-            | Self::ReadFailed { .. }
-            | Self::NotAVoter { .. }
-            | Self::TransferTimedOut { .. }
-            | Self::TransferInProgress
-            | Self::UnknownMember { .. }
-            | Self::TooManyMembers
-            | Self::MemberReformatted { .. }
-            | Self::UsedDirectory { .. }
-            | Self::MemberLeads { .. }
-            | Self::MemberVotes { .. }
-            | Self::Forked
-            | Self::System { .. } => 1,
-        }
     }
 
     pub(super) fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> Self {

@@ -655,7 +655,11 @@ impl Links {
     /// Closes the connection, drops its buffered bytes, and invalidates its `LinkRef`. The next attempt is at `due_ns`; zero means at once.
     fn close(&mut self, slot: usize, due_ns: u64) {
         let link = &mut self.links[slot];
-        if let Some(stream) = link.stream.take() {
+        if let Some(mut stream) = link.stream.take() {
+            // As in `drop`, a forked child must neither keep nor end the connection.
+            if self.waker.check_process().is_ok() {
+                stream.shutdown();
+            }
             self.poll.close(stream);
         }
         link.generation = link.generation.wrapping_add(1);

@@ -50,6 +50,18 @@ impl Waker {
     }
 }
 
+impl Drop for Links {
+    /// A forked child has the sockets too, and would keep the connections open. But the child must not end those of its parent.
+    fn drop(&mut self) {
+        if self.check_process().is_ok() {
+            self.links
+                .iter_mut()
+                .filter_map(|link| link.stream.as_mut())
+                .for_each(|stream| stream.shutdown());
+        }
+    }
+}
+
 impl Links {
     pub(super) fn wait(&mut self, timeout: Duration) -> Result<(), Error> {
         self.poll.wait(timeout, &mut self.wakeups).map_err(Error::system("wait for the network"))?;

@@ -49,6 +49,24 @@ impl Publisher {
             Err(error) => Err(engine.give_up(error)),
         }
     }
+
+    /// Stores the event together with a row, if the row's key has this version. False: nothing is stored.
+    #[cfg(feature = "cli")]
+    pub(crate) fn publish_with_row(
+        &self,
+        event: Event<'_>,
+        row: crate::entry::RowChange<'_>,
+        version: Offset,
+    ) -> Result<bool, Error> {
+        let condition = Condition { table: row.table.into(), key: row.key.into(), version };
+        let stored = Event::with_row(row.table, row.key, row.value, |put| {
+            self.publish_together(&[(event, Timing::Now), (put, Timing::Now)], &[condition], None)
+        })?;
+        match stored {
+            Err(Error::Conflict { .. }) => Ok(false),
+            stored => stored.map(|_| true),
+        }
+    }
 }
 
 impl Engine {

@@ -132,6 +132,7 @@ impl Handle {
             && engine.worker.state != State::Unwanted
         {
             engine.worker.state = State::Unwanted;
+            engine.queue.requests.pending.set_last_wait(Duration::ZERO);
             self.shared.last_work.forget();
             engine.worker.wake();
         }
@@ -183,6 +184,7 @@ impl Handle {
         match spawn_without_signals("publisher", move || run(&shared)) {
             Ok(thread) => {
                 engine.worker = Worker { state: State::Pausing, thread: Some(thread), ..Worker::default() };
+                engine.note_last_wait();
             }
             Err(error) => {
                 if !engine.worker.has_warned {
@@ -244,6 +246,14 @@ impl Drop for Handle {
     }
 }
 
+impl Engine {
+    /// Lets the exit handler wait for the thread, unless the publisher has ended.
+    fn note_last_wait(&self) {
+        let wait = if self.queue.fatal().is_some() { Duration::ZERO } else { self.queue.last_wait() };
+        self.queue.requests.pending.set_last_wait(wait);
+    }
+}
+
 /// The thread. It ends when it is unwanted.
 fn run(shared: &Shared) {
     let mut pause = LINGER;
@@ -278,7 +288,9 @@ fn run(shared: &Shared) {
             continue;
         }
 
-        match engine.turn_in_background() {
+        let turned = engine.turn_in_background();
+        engine.note_last_wait();
+        match turned {
             Ok(_) if is_busy => {}
             Ok(_) if engine.is_idle() => {
                 engine.worker.state = State::Sleeping;

@@ -6,7 +6,7 @@
 //! `requests/queue.rs` calls [`Core`] to send, and to *rewind* after a lost connection. All events in the *outbox*, which holds the
 //! unacknowledged events, then count as unsent. Besides publishing, `release` deletes an anonymous producer in the cluster.
 //!
-//! `answers.rs` handles the replies. `owners` sends only queries, and `pending` updates the counts that the exit handler reads.
+//! `answers.rs` handles the replies. `pending` updates the counts that the exit handler reads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,13 +18,12 @@ use super::repetition::Repetition;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::client::cluster::Cluster;
 use crate::client::cluster::notice::Notice;
-use crate::client::due_time::{Timing, disarm_copy, warn_of_direct_write};
+use crate::client::due_time::{DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::system::System;
-use crate::client::table::owners::OwnerCheck;
 use crate::entry::{ID_ATTRIBUTE, RowChange, SumMark, check_id, check_key};
 use crate::protocol::client::{ClientMessage, Condition, Conditions, Publish, ServerMessage};
 
@@ -108,8 +107,6 @@ pub(super) struct Core {
     pub(super) was_interrupted: bool,
     /// Says once that events wait.
     pub(super) notice: Notice,
-    /// Warns if a row goes to a table that is the state of a consumer.
-    pub(super) owners: OwnerCheck,
 }
 
 impl Core {
@@ -143,7 +140,6 @@ impl Core {
             was_refused: false,
             was_interrupted: false,
             notice: Notice::new(cluster, cluster.timeout),
-            owners: OwnerCheck::default(),
         }
     }
 
@@ -176,18 +172,18 @@ impl Core {
         id.map_or(Ok(()), |(_, id)| check_id(id)).map_err(Error::BadName)?;
         let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
         row.map_or(Ok(()), |row| check_key(row.key)).map_err(Error::BadName)?;
-        // The program has copied a row with a due time. The copy must not fire, so it is added with a time that doesn't count.
-        if let Some(attributes) =
-            row.filter(|_| !has_time).and_then(|row| disarm_copy(event, &row, &self.name))
-        {
-            return self.push_as_it_is(&event.with_attributes(&attributes), false);
+        if let Some(copy) = row.filter(|row| !has_time && row.time.is_some()) {
+            if let Some(expiry) = DueTime::of_copy(&copy) {
+                return self
+                    .push_timed(&event.with_attributes(&without_time(event)), Timing::Expiring(expiry));
+            }
+            if let Some(attributes) = disarm_copy(event, &copy, &self.name) {
+                return self.push_as_it_is(&event.with_attributes(&attributes), false);
+            }
         }
         // `Sequence(1)` is a placeholder: the outbox assigns the sequence.
         let sequence = self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?;
         warn_of_direct_write(event.topic, row.as_ref());
-        if let Some(row) = row {
-            self.owners.note_row(row.table);
-        }
         Ok(sequence)
     }
 
@@ -224,7 +220,6 @@ impl Core {
     /// Sends as much as the credit and the socket allow.
     fn send_events(&mut self, links: &mut Links, link: LinkRef, Identity { producer_id, epoch }: Identity) {
         let credit = links.credit_of(link);
-        self.owners.send(links, link);
         links.flush(link);
         while links.is_live(link) && links.unsent_bytes(link) == 0 {
             self.frames.clear();
@@ -350,7 +345,6 @@ impl Requests for Core {
         self.was_interrupted = self.may_have_written();
         self.open_request = None;
         self.outbox.rewind();
-        self.owners.rewind(self.outbox.tables());
     }
 
     fn refusal(&self) -> Option<Error> {
@@ -381,10 +375,6 @@ impl Requests for Core {
                 Ok(Answer::Nothing)
             }
             ServerMessage::RequestError { code, text, .. } => self.on_open_error(links, link, *code, text),
-            ServerMessage::QueryReply { outcome, .. } => {
-                self.owners.on_reply(*outcome, "");
-                Ok(Answer::Nothing)
-            }
             ServerMessage::PublishAck(ack) => Ok(self.on_ack(links, link, ack)),
             ServerMessage::PublishError(error) => self.on_publish_error(links, link, error),
             _ => Ok(Answer::Unexpected),

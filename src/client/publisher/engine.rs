@@ -19,7 +19,7 @@ use crate::client::due_time::Timing;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::links::Links;
-use crate::client::requests::queue::{Queue, TURN_MAX};
+use crate::client::requests::queue::{Queue, SHORT_WAIT, TURN_MAX};
 use crate::protocol::client::Purpose;
 
 /// Default window: the default credit of a node.
@@ -286,10 +286,12 @@ impl Engine {
         self.outbox().len() + self.queue.requests.unreported
     }
 
-    /// Waits a little for the last acknowledgements, and logs what is left.
+    /// Waits for the last acknowledgements, and logs what is left.
     pub(super) fn finish(&mut self) {
         if !self.is_closed && !std::thread::panicking() {
-            self.queue.finish();
+            // Publishers that end one after the other must not each wait for a whole timeout.
+            let left = self.queue.until_no_progress(0).max(SHORT_WAIT);
+            self.queue.finish(self.queue.last_wait().min(left));
             if let Err(error) = self.queue.requests.report_refusal(|_| true) {
                 warn(format_args!("{} has ended with an error: {error}", self.queue.requests.describe()));
             }

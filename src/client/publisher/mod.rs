@@ -347,17 +347,6 @@ impl Publisher {
         engine.queue.requests.may_reopen && matches!(engine.queue.fatal(), Some(Error::Refused { .. }))
     }
 
-    /// After a row: the warning if its table is the state of a consumer.
-    pub(crate) fn owner_warning(&self, table: &str) -> Option<String> {
-        self.handle.lock().ok()?.queue.requests.owners.warning(table)
-    }
-
-    /// These warnings for all tables that this publisher has written.
-    #[cfg(feature = "cli")]
-    pub(crate) fn owner_warnings(&self) -> Vec<String> {
-        self.handle.lock().map(|core| core.queue.requests.owners.all_warnings()).unwrap_or_default()
-    }
-
     /// Makes this publisher usable by several threads at the same time. Acknowledgements that you haven't polled are dropped.
     ///
     /// ```no_run

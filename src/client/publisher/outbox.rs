@@ -168,14 +168,6 @@ impl Outbox {
         self.first = first;
     }
 
-    /// The table of each waiting row.
-    pub(super) fn tables(&self) -> impl Iterator<Item = &str> {
-        let first = self.chunks.front().map(|chunk| &chunk[self.head..]);
-        let later = self.chunks.iter().skip(1).map(Vec::as_slice);
-        let events = first.into_iter().chain(later).flat_map(checked_events);
-        events.filter_map(|event| event.row()).map(|row| row.table)
-    }
-
     /// Adds an event with the next sequence; ignores `event.sequence`. After an error nothing has changed.
     pub(super) fn push(&mut self, event: &EventParts<'_>, bytes_max: usize) -> Result<Sequence, EntryError> {
         let sequence = self.next_sequence();

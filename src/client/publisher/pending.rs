@@ -1,13 +1,15 @@
-//! Counts a publisher's unacknowledged events, for the warning at its end or at the [end of the process](exit).
+//! Counts a publisher's unacknowledged events, for the wait and the warning at its end or at the [end of the process](exit).
 //!
 //! The exit handler must not wait for the publisher's lock, so the counts are separate atomics. `new` registers them with that handler.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use crate::base::ids::Sequence;
 use crate::base::units::counted;
 use crate::client::exit::{self, Unacknowledged};
+use crate::client::system::ns;
 
 /// The unacknowledged events of a publisher.
 pub(super) struct Pending(Arc<Counts>);
@@ -18,6 +20,8 @@ struct Counts {
     first: AtomicU64,
     /// Events that the cluster has answered, but that may be other events than the stored ones.
     unreported: AtomicUsize,
+    /// How long the process waits at its end. Zero: no thread sends the events.
+    last_wait_ns: AtomicU64,
 }
 
 impl Pending {
@@ -27,6 +31,7 @@ impl Pending {
             count: AtomicUsize::new(0),
             first: AtomicU64::new(0),
             unreported: AtomicUsize::new(0),
+            last_wait_ns: AtomicU64::new(0),
         });
         exit::register(&counts);
         Self(counts)
@@ -36,6 +41,10 @@ impl Pending {
     pub(super) fn set(&self, count: usize, first: Sequence) {
         self.0.first.store(first.0, Ordering::Relaxed);
         self.0.count.store(count, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_last_wait(&self, wait: Duration) {
+        self.0.last_wait_ns.store(ns(wait), Ordering::Relaxed);
     }
 
     pub(super) fn set_unreported(&self, count: usize) {
@@ -49,6 +58,19 @@ impl Pending {
 }
 
 impl Unacknowledged for Counts {
+    fn wait(&self, started: Instant) {
+        let first = || self.first.load(Ordering::Relaxed);
+        let count = || self.count.load(Ordering::Relaxed) as u64;
+        // Another thread can go on publishing, so later events don't count.
+        let end = first() + count();
+        while count() > 0
+            && first() < end
+            && ns(started.elapsed()) < self.last_wait_ns.load(Ordering::Relaxed)
+        {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     fn describe(&self) -> Option<String> {
         let count = self.count.load(Ordering::Relaxed);
         let first = self.first.load(Ordering::Relaxed);

@@ -1,7 +1,6 @@
-//! Finds the end of the log for a read with `LogEnd::OfAnyNode`, also without a leader. It changes nothing in the cluster.
+//! Finds the end of the log for a read with `LogEnd::OfNamedNode`. It changes nothing in the cluster.
 //!
-//! Only the leader knows the end for sure, but a read should also work during an outage. It then ends where a node says, with a
-//! warning.
+//! Only the leader knows the end for sure. But a user who names a single node wants that node's events, also during an outage.
 
 use std::time::Duration;
 
@@ -23,16 +22,19 @@ fn waits_for_cluster(status: &NodeStatus) -> bool {
 }
 
 impl Cluster {
-    /// The last committed offset, or zero. Without a leader, it asks the listed nodes, and adds a warning.
+    /// The last committed offset, or zero. Without a leader, it asks the only listed node, and adds a warning.
     pub(super) fn fetch_log_end(&self, warnings: &mut Vec<String>) -> Result<u64, Error> {
+        if self.servers.len() > 1 {
+            return self.last_offset().map(Option::unwrap_or_default);
+        }
         match self.clone().with_timeout(LEADER_TIMEOUT).last_offset() {
             Err(error) if error.is_temporary() => {}
             found => return found.map(Option::unwrap_or_default),
         }
         let started = self.start_stopwatch();
         loop {
-            let answers = self.status()?.into_iter().map(|(_, answer)| answer);
-            let error = match answers.reduce(Result::or).expect("a cluster has at least one server") {
+            let (_, answer) = self.status()?.remove(0);
+            let error = match answer {
                 Ok(status) if waits_for_cluster(&status) => Error::NotReady {
                     text: format!(
                         "node {} still waits for its cluster, so it has no events yet; `tercet status` says what is missing",

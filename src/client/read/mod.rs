@@ -1,4 +1,4 @@
-//! Decides where a read starts and ends, and what its user is warned of.
+//! Decides where a read starts and ends, and fails if it would lack events.
 //!
 //! The library, the commands, HTTP and the clients in other languages each have a way to say 'from 9 o'clock until now'. The offsets
 //! depend on retention, the archive and the leader's clock, so separate computations would differ in rare cases. Each interface
@@ -10,9 +10,10 @@ mod log_end;
 mod reset;
 mod start;
 
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use self::start::{Start, explain_earliest_start};
+pub use self::reset::{Reset, ResetTo};
+use self::start::explain_losses;
 use super::admin::archive::Reader;
 use super::cluster::Cluster;
 use super::end::End;
@@ -27,7 +28,7 @@ use crate::entry::Passing;
 pub enum ReadFrom {
     /// A place in the log.
     At(StartAt),
-    /// The first stored event that was written at this time or later.
+    /// The first event that was written at this time or later. `UNIX_EPOCH` stands for the earliest stored event.
     Time(SystemTime),
     /// The reader passes exactly these missing events, for example because it continues an earlier read.
     Passing(StartAt, Passing),
@@ -41,8 +42,8 @@ pub enum LogEnd {
     Follow,
     /// Without a leader, the read fails.
     OfLeader,
-    /// Without a leader, it ends with what a node knows, and warns.
-    OfAnyNode,
+    /// Like `OfLeader`. But if the user has named only one node, that node can say it too.
+    OfNamedNode,
 }
 
 /// A read ends at the first of these.
@@ -63,8 +64,6 @@ pub struct Read<'a> {
     pub filters: &'a [&'a str],
     /// Where it starts.
     pub from: ReadFrom,
-    /// If events of the time in `from` may be missing, that is an error and not a warning.
-    pub is_strict: bool,
     /// Where it ends.
     pub until: Until,
 }
@@ -73,7 +72,7 @@ impl<'a> Read<'a> {
     /// A read without an end.
     #[must_use]
     pub fn new(filters: &'a [&'a str], from: ReadFrom) -> Self {
-        Self { filters, from, is_strict: false, until: Until::default() }
+        Self { filters, from, until: Until::default() }
     }
 }
 
@@ -82,17 +81,13 @@ impl<'a> Read<'a> {
 pub struct Reading {
     /// The subscriber, which stops at the end of the read.
     pub subscriber: Subscriber,
-    /// Events from the start's time on may be missing, up to this offset.
-    pub deleted_before: Option<u64>,
-    /// The first lost offset that an operator has given up, and that may be from the start's time or later.
-    pub first_lost: Option<u64>,
     /// Lines for the user, without the word 'warning'.
     pub warnings: Vec<String>,
 }
 
 impl Reading {
     pub(crate) const fn new(subscriber: Subscriber, warnings: Vec<String>) -> Self {
-        Self { subscriber, deleted_before: None, first_lost: None, warnings }
+        Self { subscriber, warnings }
     }
 
     /// Logs the warnings.
@@ -164,7 +159,7 @@ impl Cluster {
         let mut warnings = Vec::new();
         // Before the subscription, because the end is the last event at the time of this call.
         let end = self.resolve_read_end(&read.until, &mut warnings)?;
-        let mut reading = self.open_start(&filter, read.from, read.is_strict)?;
+        let mut reading = self.open_start(&filter, read.from)?;
         if let (ReadFrom::At(StartAt::Offset(offset)), Some(last)) = (read.from, end.committed_last())
             && offset > last + 1
         {
@@ -181,39 +176,38 @@ impl Cluster {
         match until.log_end {
             LogEnd::Follow => {}
             LogEnd::OfLeader => end.limit_to_committed(self.last_offset()?.unwrap_or(0)),
-            LogEnd::OfAnyNode => end.limit_to_committed(self.fetch_log_end(warnings)?),
+            LogEnd::OfNamedNode => end.limit_to_committed(self.fetch_log_end(warnings)?),
         }
         until.offset.into_iter().for_each(|offset| end.limit_to_offset(offset));
         if let Some(time) = until.time {
-            warnings.extend(end.limit_to_time(time, self));
+            // The read fails before its first event if the clock has gone back already.
+            self.check_clocks(time)?;
+            end.limit_to_time(time);
         }
         Ok(end)
     }
 
     /// The start of [`open_read`](Self::open_read).
-    pub(super) fn open_start(
-        &self,
-        filter: &Filter,
-        from: ReadFrom,
-        is_strict: bool,
-    ) -> Result<Reading, Error> {
+    pub(super) fn open_start(&self, filter: &Filter, from: ReadFrom) -> Result<Reading, Error> {
         let open = |start, passing| Subscriber::open(self, start, filter.clone(), passing);
         match from {
             ReadFrom::At(start) => {
                 let subscriber = open(start, None)?;
                 let warning = match start {
-                    StartAt::Earliest => explain_earliest_start(&subscriber),
+                    StartAt::Earliest => subscriber.stored().and_then(|stored| explain_losses(&stored.lost)),
                     StartAt::Latest => explain_stale_latest(&subscriber),
                     StartAt::Offset(_) | StartAt::Position(_) => None,
                 };
                 Ok(Reading::new(subscriber, Vec::from_iter(warning)))
             }
             ReadFrom::Passing(start, passing) => Ok(Reading::new(open(start, Some(passing))?, Vec::new())),
+            ReadFrom::Time(time) if time == UNIX_EPOCH => {
+                self.open_start(filter, ReadFrom::At(StartAt::Earliest))
+            }
             ReadFrom::Time(time) => {
-                let Start { offset, passing, deleted_before, first_lost, warnings } =
-                    self.find_start_at_time(Reader::Filter(filter.text()), time, is_strict)?;
-                let subscriber = open(StartAt::Offset(offset), Some(passing))?;
-                Ok(Reading { subscriber, deleted_before, first_lost, warnings })
+                let mut warnings = Vec::new();
+                let offset = self.find_offset_since(Reader::Filter(filter.text()), time, &mut warnings)?;
+                Ok(Reading::new(open(StartAt::Offset(offset), Some(Passing::NONE))?, warnings))
             }
         }
     }

@@ -1,25 +1,52 @@
-//! Resets a consumer: chooses where it continues, and stores that position in the cluster.
+//! Resets a consumer: chooses where it continues, and stores that in the cluster. It can also change the consumer's topics and state.
 //!
-//! The error of a consumer that retention has stopped advises a reset to the earliest event. If the archive has years of its topics,
-//! that must not repeat them. So such a consumer stays where it is, and from then on passes what is missing.
+//! A consumer is *stopped* if events may be missing after its position. Its operator can want two things: to pass the gap, or to start
+//! again. If the archive has years of its topics, the wrong guess repeats them. So the operator must say which.
 //!
-//! A consumer is *stopped* if its position is before the end of the missing events. The `plan_…` functions only read. `move_consumer`
-//! writes, with one request for each partition, so a failed reset can have moved some partitions.
+//! The `plan_…` functions only read. The reset then sends one request for each partition, so a failed one can have moved some partitions.
+
+use std::time::UNIX_EPOCH;
 
 use super::ReadFrom;
-use super::start::{Start, explain_losses, explain_unfiltered};
+use super::start::explain_losses;
 use crate::base::ids::Offset;
-use crate::base::limits::STORED_FILTER_BYTES_MAX;
+use crate::base::shell::reset_command;
 use crate::client::admin::Admin;
 use crate::client::admin::archive::Reader;
 use crate::client::cluster::Cluster;
-use crate::client::consumer::check_name;
 use crate::client::error::Error;
 use crate::client::error::warn::log_warnings;
+use crate::client::producer_name::check_consumer_name;
 use crate::client::subscriber::StartAt;
+use crate::client::subscriber::filter::Filter;
 use crate::entry::{PARTITIONS, Passing, Span, Stored, consumer_of};
 use crate::protocol::archive::StoredAnswer;
 use crate::protocol::client::Opening;
+
+/// Where a consumer continues.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum ResetTo {
+    /// At its position.
+    #[default]
+    Same,
+    /// At its next stored event.
+    Next,
+    /// Where this read would start.
+    Start(ReadFrom),
+}
+
+/// The changes of a consumer.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Reset<'a> {
+    /// Its new position.
+    pub to: ResetTo,
+    /// Its new filters. Empty: it keeps its own.
+    pub topics: &'a [&'a str],
+    /// The table with its new state, or an empty name for no state. `None`: it keeps its own.
+    pub state: Option<&'a str>,
+    /// It goes back although it is stopped at missing events, or although its state has rows.
+    pub is_forced: bool,
+}
 
 /// The first offset from this one on that is stored, as far as the rules say.
 fn find_next_stored(stored: &Stored, offset: u64) -> u64 {
@@ -27,166 +54,170 @@ fn find_next_stored(stored: &Stored, offset: u64) -> u64 {
     stored.lost.iter().fold(stored.first.max(Offset(offset)), pass).0
 }
 
-/// The position of a consumer, or of one partition.
-struct NamedPosition {
+/// A consumer, or one partition.
+struct Move {
     name: String,
-    offset: u64,
-}
-
-/// The new start of a consumer, for each name under which it has a position.
-struct Reset {
-    start: Start,
-    /// If not all names continue at the offset of `start`: the ones that move, each with its offset.
-    moves: Option<Vec<NamedPosition>>,
-}
-
-impl From<Start> for Reset {
-    fn from(start: Start) -> Self {
-        Self { start, moves: None }
-    }
+    /// Zero: it has no position.
+    from: u64,
+    /// `None`: it stays.
+    to: Option<u64>,
 }
 
 impl Cluster {
     /// Lets a consumer continue somewhere else, and returns the offset. A program that uses it gets an error, and must open it again.
     /// The name can also be that of one partition, such as `mailer*7`.
     ///
-    /// [`Earliest`](StartAt::Earliest) is the first stored event of its topics. But if events may be missing after its position, it
-    /// repeats nothing, and continues with its next stored event. From an offset, it passes what retention has deleted by now.
-    ///
-    /// The consumer's [state](crate::Table::consumer) stays as it is, so a reset of such a consumer logs a warning.
+    /// [`Earliest`](StartAt::Earliest) is the first stored event of its topics. From an offset, it passes what retention has deleted by
+    /// now.
     ///
     /// # Errors
-    /// No consumer has this name, no event is stored at that offset, or there is no leader in time. Then only some partitions of a
-    /// shared consumer may have moved, so repeat the call.
+    /// * No consumer has this name, or no event is stored at that offset.
+    /// * It would go back, and its [state](crate::Table::consumer) has rows.
+    /// * The target is `Earliest`, but events may be missing after its position. Give an offset, or use
+    ///   [`skip_missing_events`](Self::skip_missing_events).
+    /// * There is no leader in time. Then only some partitions of a shared consumer may have moved, so repeat the call.
     pub fn reset_consumer(&self, name: &str, to: StartAt) -> Result<u64, Error> {
-        self.reset_consumer_to(name, ReadFrom::At(to))
+        self.change_consumer(name, &Reset { to: ResetTo::Start(ReadFrom::At(to)), ..Reset::default() })
     }
 
-    /// Like [`reset_consumer`](Self::reset_consumer), but the target can also be a time.
+    /// Lets a consumer continue at its next stored event after [`DeletedUnread`](Error::DeletedUnread), and returns the offset. It
+    /// repeats nothing.
+    ///
+    /// # Errors
+    /// No consumer has this name, or there is no leader in time.
+    pub fn skip_missing_events(&self, name: &str) -> Result<u64, Error> {
+        self.change_consumer(name, &Reset { to: ResetTo::Next, ..Reset::default() })
+    }
+
+    /// Like [`reset_consumer`](Self::reset_consumer), with all options.
     ///
     /// # Errors
     /// As for `reset_consumer`.
     #[doc(hidden)]
-    pub fn reset_consumer_to(&self, name: &str, to: ReadFrom) -> Result<u64, Error> {
+    pub fn change_consumer(&self, name: &str, reset: &Reset<'_>) -> Result<u64, Error> {
         let mut warnings = Vec::new();
-        let position = self.reset_consumer_with(name, to, &mut warnings)?;
+        let position = self.change_consumer_with(name, reset, &mut warnings)?;
         log_warnings(&warnings);
         Ok(position)
     }
 
-    /// Like [`reset_consumer_to`](Self::reset_consumer_to), but collects the warnings.
-    pub(crate) fn reset_consumer_with(
+    /// Like [`change_consumer`](Self::change_consumer), but collects the warnings.
+    pub(crate) fn change_consumer_with(
         &self,
         name: &str,
-        to: ReadFrom,
+        reset: &Reset<'_>,
         warnings: &mut Vec<String>,
     ) -> Result<u64, Error> {
-        check_name(consumer_of(name))?;
+        let consumer = consumer_of(name);
+        check_consumer_name(consumer)?;
+        let new_filter = (!reset.topics.is_empty()).then(|| Filter::parse(reset.topics)).transpose()?;
+        let rebinds = new_filter.is_some() || reset.state.is_some();
+        if rebinds && name != consumer {
+            return Err(Error::BadName(format!(
+                "all partitions have the same topics and state; use the name '{consumer}'"
+            )));
+        }
         let mut admin = Admin::new(self)?;
-        let names = admin.stored_names(name)?;
-        let Reset { mut start, moves } = self.plan_reset(&mut admin, &names, to)?;
-        if names[0] != name && names.len() < PARTITIONS {
-            start.warnings.push(format!(
+        let stored = if rebinds { Some(admin.fetch_binding(name)?) } else { admin.find_binding(name)? };
+        let old_table = stored.as_ref().map_or("", |stored| &stored.table);
+        let table = reset.state.unwrap_or(old_table);
+        if !table.is_empty() && table != old_table {
+            self.check_new_state(table)?;
+        }
+
+        let mut moves = list_positions(&mut admin, name)?;
+        if moves[0].name != name && moves.len() < PARTITIONS {
+            warnings.push(format!(
                 "only {} of the {PARTITIONS} partitions of consumer '{name}' exist yet; reset it again when a worker has started",
-                names.len()
+                moves.len()
             ));
         }
-        let moves = moves.unwrap_or_else(|| {
-            names.into_iter().map(|name| NamedPosition { name, offset: start.offset }).collect()
-        });
+        // All partitions have one filter, so the first partition stands for all.
+        let first = moves[0].name.clone();
+        let reader =
+            new_filter.as_ref().map_or(Reader::Consumer(&first), |filter| Reader::Filter(filter.text()));
+        let passing = self.plan_moves(&mut admin, name, reader, reset, &mut moves, warnings)?;
+        let goes_back = moves.iter().any(|it| it.to.is_some_and(|to| to < it.from));
+        let may_rewind = goes_back && !table.is_empty();
+        if may_rewind && !reset.is_forced && self.has_rows(table)? {
+            let text = format!(
+                "the state '{table}' of consumer '{consumer}' has rows, so events would count twice; add --force to `tercet consumer \
+                 reset`, or first drop that table with --force"
+            );
+            return Err(Error::NeedsChoice { text });
+        }
+
+        if let Some(stored) = stored.as_ref().filter(|_| rebinds) {
+            let filter = new_filter.as_ref().map_or(&*stored.filter, Filter::text);
+            admin.open_consumer(name, Opening::Rebind { filter, table })?;
+        }
         let mut lowest = u64::MAX;
-        for NamedPosition { name, offset } in moves {
-            let position = move_consumer(&mut admin, &name, Offset(offset), start.passing)?;
-            lowest = lowest.min(position);
+        for Move { name, from, to } in moves {
+            if let Some(position) = to.map(Offset) {
+                let opening = if may_rewind {
+                    Opening::Rewind { position, passing }
+                } else {
+                    Opening::Reset { position, passing }
+                };
+                admin.open_consumer(&name, opening)?;
+            } else if from == 0 && !rebinds {
+                return Err(Error::UnknownConsumer { name, is_deleted: false });
+            }
+            lowest = lowest.min(to.unwrap_or(from));
         }
-        if !start.passing.is_none() {
-            start.warnings.push(format!(
-                "consumer '{name}' passes the events before offset {} that are not stored",
-                start.passing.before
-            ));
-        }
-        let effect = "it lacks any skipped events, and counts any repeated ones twice";
-        warnings.extend(start.warnings);
-        warnings.extend(admin.find_state(name).explain_unchanged(effect));
         Ok(lowest)
     }
 
-    fn plan_reset(&self, admin: &mut Admin, names: &[String], to: ReadFrom) -> Result<Reset, Error> {
-        // `names` is never empty. All partitions must use one filter, so the first partition stands for all.
-        let reader = Reader::Consumer(&names[0]);
-        let to = match to {
-            ReadFrom::Time(time) => return self.find_start_at_time(reader, time, false).map(Reset::from),
-            ReadFrom::At(to) | ReadFrom::Passing(to, _) => to,
-        };
-        Ok(match to {
-            StartAt::Earliest => return self.plan_reset_to_earliest(admin, names),
-            // A subscriber's node may not know the latest events.
-            StartAt::Latest => Start::complete(self.last_offset()?.unwrap_or(0) + 1),
-            StartAt::Offset(offset) => self.plan_reset_to_offset(admin, reader, offset)?,
-            // The subscription checks the cluster's id, and that the position isn't beyond the end.
-            StartAt::Position(position) => match self.subscribe(to, "") {
-                Err(Error::Trimmed { .. }) => self.plan_reset_to_offset(admin, reader, position.offset)?,
-                opened => Start::complete(opened?.position().offset),
-            },
-        }
-        .into())
-    }
-
-    fn plan_reset_to_earliest(&self, admin: &mut Admin, names: &[String]) -> Result<Reset, Error> {
-        let reader = Reader::Consumer(&names[0]);
-        // Offset zero and time zero ask for all stored events.
-        let StoredAnswer { stored, can_pass, .. } = admin.fetch_stored(reader, Offset::ZERO, 0)?;
-        if !can_pass {
-            return self.plan_reset_without_passing(admin, names, &stored);
-        }
-        let is_archived = stored.first.0 < self.first_offset()?;
-        let stopped = find_stopped(admin, names, stored.passing.before.max(stored.first))?;
-        let lowest = stopped.iter().map(|position| position.offset).min().unwrap_or(0);
-        let lost = Vec::from_iter(stored.lost.iter().copied().filter(|lost| lost.next.0 > lowest));
-        let mut warnings = Vec::from_iter(explain_losses(&lost));
-        let is_partly_stopped = (1..names.len()).contains(&stopped.len());
-        if lowest > stored.first.0 || is_partly_stopped {
-            warnings.push(explain_continuation(stored.first.0));
-        }
-        if stopped.is_empty() {
-            warnings.extend(explain_repetition(stored.first.0, is_archived, names));
-        }
-        let start = Start { passing: stored.passing, warnings, ..Start::complete(stored.first.0) };
-        // If some names are stopped, only those move, each to its next stored event. Otherwise all restart from the first stored event.
-        let moves = stopped
-            .into_iter()
-            .map(|old| NamedPosition { offset: find_next_stored(&stored, old.offset), ..old });
-        Ok(Reset { start, moves: Some(Vec::from_iter(moves)).filter(|moves| !moves.is_empty()) })
-    }
-
-    /// For a consumer whose filter the leader doesn't know, or that has none. It starts after all missing events.
-    fn plan_reset_without_passing(
+    /// Sets the target of each move. Returns the missing events that the consumer passes from there on.
+    fn plan_moves(
         &self,
         admin: &mut Admin,
-        names: &[String],
-        stored: &Stored,
-    ) -> Result<Reset, Error> {
-        let mut start = Start::complete(self.first_offset_for(Reader::Consumer(&names[0]))?);
-        start.warnings.extend(explain_unfiltered(start.offset, stored));
-        if stored.first.0 < start.offset {
-            start.warnings.push(format!(
-                "a reset also treats a consumer like that if its topics have more than {STORED_FILTER_BYTES_MAX} bytes; delete such a \
-                 consumer, and create it again with its offset"
-            ));
-        }
-        let stopped = find_stopped(admin, names, Offset(start.offset))?;
-        let is_partly_stopped = (1..names.len()).contains(&stopped.len());
-        if is_partly_stopped {
-            start.warnings.push(explain_continuation(start.offset));
-            let moves =
-                stopped.into_iter().map(|old| NamedPosition { offset: start.offset, ..old }).collect();
-            return Ok(Reset { start, moves: Some(moves) });
-        }
-        let is_archived = start.offset < self.first_offset()?;
-        if is_archived || stopped.is_empty() {
-            start.warnings.extend(explain_repetition(start.offset, is_archived, names));
-        }
-        Ok(start.into())
+        name: &str,
+        reader: Reader<'_>,
+        reset: &Reset<'_>,
+        moves: &mut [Move],
+        warnings: &mut Vec<String>,
+    ) -> Result<Passing, Error> {
+        let start = match reset.to {
+            ResetTo::Same => return Ok(Passing::NONE),
+            ResetTo::Next => {
+                let stored = fetch_all_stored(admin, reader)?;
+                for stopped in moves.iter_mut().filter(|it| is_stopped(it, &stored)) {
+                    stopped.to = Some(find_next_stored(&stored, stopped.from));
+                }
+                return Ok(stored.passing);
+            }
+            ResetTo::Start(ReadFrom::Time(time)) if time == UNIX_EPOCH => StartAt::Earliest,
+            ResetTo::Start(ReadFrom::Time(time)) => {
+                StartAt::Offset(self.find_offset_since(reader, time, warnings)?)
+            }
+            ResetTo::Start(ReadFrom::At(start) | ReadFrom::Passing(start, _)) => start,
+        };
+        let (offset, passing) = match start {
+            StartAt::Earliest => {
+                let stored = fetch_all_stored(admin, reader)?;
+                // At the first stored event, both ways are the same. So a rewind can be repeated.
+                let needs_choice =
+                    |it: &&Move| !reset.is_forced && it.from != stored.first.0 && is_stopped(it, &stored);
+                if let Some(stopped) = moves.iter().find(needs_choice)
+                    && !passes_all(admin, name, &stored)?
+                {
+                    return Err(explain_choice(name, stopped.from, stored.first));
+                }
+                warnings.extend(explain_losses(&stored.lost));
+                (stored.first.0, stored.passing)
+            }
+            // A subscriber's node may not know the latest events.
+            StartAt::Latest => (self.last_offset()?.unwrap_or(0) + 1, Passing::NONE),
+            StartAt::Offset(offset) => self.plan_reset_to_offset(admin, reader, offset)?,
+            // The subscription checks the cluster's id, and that the position isn't beyond the end.
+            StartAt::Position(position) => match self.subscribe(start, "") {
+                Err(Error::Trimmed { .. }) => self.plan_reset_to_offset(admin, reader, position.offset)?,
+                opened => opened.map(|_| (position.offset.max(1), Passing::NONE))?,
+            },
+        };
+        moves.iter_mut().for_each(|it| it.to = Some(offset));
+        Ok(passing)
     }
 
     /// The operator has chosen the offset, so the consumer passes what retention has deleted. It still stops at a loss.
@@ -195,50 +226,50 @@ impl Cluster {
         admin: &mut Admin,
         reader: Reader<'_>,
         offset: u64,
-    ) -> Result<Start, Error> {
+    ) -> Result<(u64, Passing), Error> {
         let answer = admin.fetch_stored(reader, Offset(offset), 0)?;
         let StoredAnswer { stored, has_deleted: true, can_pass: true, .. } = answer else {
-            return self.check_offset(offset, reader).map(Start::complete);
+            return Ok((self.check_offset(offset, reader)?, Passing::NONE));
         };
         if stored.first.0 > offset.max(1) {
             return Err(Error::Trimmed { asked: offset.max(1), first_offset: stored.first.0 });
         }
         let before = stored.lost.iter().map(|lost| lost.first).fold(stored.passing.before, Offset::min);
-        Ok(Start { passing: Passing { before, ..stored.passing }, ..Start::complete(stored.first.0) })
+        Ok((stored.first.0, Passing { before, ..stored.passing }))
     }
 }
 
-/// A reset can repeat more than its user expects: years of the archive, or all partitions after the same command has moved only the
-/// stopped ones.
-fn explain_repetition(start: u64, is_archived: bool, names: &[String]) -> Option<String> {
-    let may_be_repeated_command = names.len() > 1 && start > 1;
-    let place = if is_archived { " in the archive" } else { "" };
-    (is_archived || may_be_repeated_command).then(|| {
-        format!("the consumer starts again at offset {start}{place}, so it repeats each stored event that it has handled")
-    })
-}
-
-fn explain_continuation(first: u64) -> String {
-    format!(
-        "events may be missing at the consumer's position, so it continues with its next stored event. To repeat all stored events \
-         instead, reset it to offset {first}"
-    )
-}
-
-/// The names whose positions are before the end of the missing events, or that an earlier reset has moved to that end.
-fn find_stopped(admin: &mut Admin, names: &[String], end: Offset) -> Result<Vec<NamedPosition>, Error> {
-    let mut stopped = Vec::new();
-    for name in names.iter().filter(|_| end > Offset(1)) {
-        let Some(position) = admin.position_of(name)? else { continue };
-        if position < end.0 || (position == end.0 && admin.fetch_passing(name, 0)?.before == end) {
-            stopped.push(NamedPosition { name: name.clone(), offset: position });
-        }
+/// The consumer, or its partitions. The list is never empty.
+fn list_positions(admin: &mut Admin, name: &str) -> Result<Vec<Move>, Error> {
+    let stay = |name, position: Option<u64>| Move { name, from: position.unwrap_or(0), to: None };
+    let partitions = admin.partitions_of(name)?;
+    if partitions.is_empty() {
+        return Ok(vec![stay(name.to_owned(), admin.position_of(name)?)]);
     }
-    Ok(stopped)
+    Ok(partitions.into_iter().map(|partition| stay(partition.name, partition.position)).collect())
 }
 
-/// Resets one name, and returns its position.
-fn move_consumer(admin: &mut Admin, name: &str, offset: Offset, passing: Passing) -> Result<u64, Error> {
-    let opened = admin.open_consumer(name, Opening::Reset { position: offset, passing })?;
-    Ok(opened.position.0)
+fn fetch_all_stored(admin: &mut Admin, reader: Reader<'_>) -> Result<Stored, Error> {
+    // Offset zero and time zero ask for all stored events.
+    let StoredAnswer { stored, can_pass, .. } = admin.fetch_stored(reader, Offset::ZERO, 0)?;
+    if can_pass || stored.passing.is_none() { Ok(stored) } else { Err(Error::skips_kept_events()) }
+}
+
+fn is_stopped(partition: &Move, stored: &Stored) -> bool {
+    (1..stored.passing.before.max(stored.first).0).contains(&partition.from)
+}
+
+/// Whether the consumer passes all missing events anyway, because it has started after they were deleted.
+fn passes_all(admin: &mut Admin, name: &str, stored: &Stored) -> Result<bool, Error> {
+    let own = admin.fetch_passing(name, u64::MAX)?;
+    Ok(!own.is_none() && own.before >= stored.passing.before && own.rules_index >= stored.passing.rules_index)
+}
+
+fn explain_choice(name: &str, position: u64, first: Offset) -> Error {
+    let text = format!(
+        "events may be missing after offset {position}, where consumer '{name}' is; to pass them and repeat nothing, use `{}`. To repeat \
+         all stored events from offset {first} on, add --force",
+        reset_command(name, "next")
+    );
+    Error::NeedsChoice { text }
 }

@@ -21,8 +21,10 @@ use crate::protocol::client::{ClientHelloAccept, Leader, ServerMessage};
 
 /// A wait checks this often what it waits for.
 pub(in super::super) const TURN_MAX: Duration = Duration::from_secs(1);
-/// How long dropping a client waits for the last answers.
-const DROP_LIMIT: Duration = Duration::from_secs(1);
+/// How long a client that ends waits for answers whose loss the program can bear, or knows of.
+pub(in super::super) const SHORT_WAIT: Duration = Duration::from_secs(1);
+/// A cluster's timeout can be for ever, but a program must be able to end.
+const LAST_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of times in a row that an old leader may lack events that were acknowledged.
 const GAPS_MAX: u32 = 3;
 /// Longer pauses between answers are logged.
@@ -81,6 +83,8 @@ struct State {
     leader_link: LeaderLink,
     /// When the last answer came, or the first request was added, in the time of [`Links::active_ns`].
     progress_ns: u64,
+    /// A wait has failed since the last progress.
+    has_failed: bool,
     /// How often a leader has lacked an acknowledged event since the last progress.
     gaps: u32,
     /// The error that has ended the queue.
@@ -99,7 +103,13 @@ pub(in super::super) struct Queue<R> {
 
 impl<R: Requests> Queue<R> {
     pub(in super::super) fn new(cluster: &Cluster, links: Links, requests: R) -> Self {
-        let state = State { leader_link: LeaderLink::new(cluster), progress_ns: 0, gaps: 0, fatal: None };
+        let state = State {
+            leader_link: LeaderLink::new(cluster),
+            progress_ns: 0,
+            has_failed: false,
+            gaps: 0,
+            fatal: None,
+        };
         Self { links, requests, cluster: cluster.clone(), state, turned_ns: 0 }
     }
 
@@ -196,10 +206,12 @@ impl<R: Requests> Queue<R> {
         if self.requests.is_empty() {
             return self.turn(limit);
         }
-        self.turn(limit.min(self.until_no_progress(0)).min(TURN_MAX))?;
+        self.turn(limit.min(self.until_no_progress(0)).min(TURN_MAX))
+            .inspect_err(|_| self.state.has_failed = true)?;
         if self.requests.is_empty() || !self.until_no_progress(0).is_zero() {
             return Ok(());
         }
+        self.state.has_failed = true;
         // A repeated call gets a whole timeout again.
         self.state.progress_ns = self.links.active_ns();
         Err(self.cluster.explain(self.explain_timeout(self.cluster.timeout), limit.min(self.cluster.timeout)))
@@ -212,12 +224,17 @@ impl<R: Requests> Queue<R> {
         self.requests.refusal().unwrap_or_else(explain)
     }
 
-    /// Waits a little for the last answers.
-    pub(in super::super) fn finish(&mut self) {
+    /// How long a publisher that ends waits for its events. A program that has just got an error doesn't wait for a second timeout.
+    pub(in super::super) fn last_wait(&self) -> Duration {
+        if self.state.has_failed { SHORT_WAIT } else { self.cluster.timeout.clamp(SHORT_WAIT, LAST_WAIT_MAX) }
+    }
+
+    /// Waits for the last answers.
+    pub(in super::super) fn finish(&mut self, limit: Duration) {
         let started = self.cluster.start_stopwatch();
         while self.has_work() {
-            let left = DROP_LIMIT.saturating_sub(started.elapsed());
-            if left.is_zero() || self.turn(left).is_err() {
+            let left = limit.saturating_sub(started.elapsed());
+            if left.is_zero() || self.turn(left.min(TURN_MAX)).is_err() {
                 break;
             }
         }
@@ -273,6 +290,7 @@ impl State {
                     tracing::debug!("first answer of the leader for {} ms", pause_ns / NS_PER_MS);
                 }
                 self.progress_ns = now_ns;
+                self.has_failed = false;
                 self.gaps = 0;
                 self.leader_link.note_progress(links, link);
             }

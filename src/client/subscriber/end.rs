@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 use super::Subscriber;
 use crate::client::end::End;
 use crate::client::error::Error;
-use crate::client::error::warn::log_warnings;
 
 /// Without a leader, a subscriber continues to read after this long.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,14 +39,18 @@ impl Subscriber {
     }
 
     /// Ends before the first event that is written at this time or later. The leader's clock decides, so that needs a leader.
-    /// It logs a warning if a leader's clock went back over that time.
+    /// If a leader's clock went back over that time, [`next`](Self::next) fails with [`WrongClock`](Error::WrongClock).
     pub fn end_before_time(&mut self, time: SystemTime) {
-        log_warnings(self.end.limit_to_time(time, &self.cluster).as_slice());
+        self.end.limit_to_time(time);
     }
 
     /// Whether it has returned all events before its end.
     #[must_use]
     pub fn has_ended(&self) -> bool {
+        self.is_at_end() && !self.end.needs_check()
+    }
+
+    fn is_at_end(&self) -> bool {
         self.feed.position.is_some_and(|position| self.end.is_reached(position.0))
     }
 
@@ -59,22 +62,20 @@ impl Subscriber {
             && let Some(event) = self.feed.event()
         {
             self.end.note_event(event.offset, event.written_unix_ns);
-            log_warnings(self.end.check_clocks(&self.cluster).as_slice());
+            self.end.check_clocks(&self.cluster)?;
         }
-        Ok(has_event && !self.has_ended())
+        Ok(has_event && !self.is_at_end())
     }
 
     /// Asks the leader for the offset of the end, if its time has come.
     pub(super) fn resolve_end_time(&mut self) -> Result<(), Error> {
-        if !self.until_end_time().is_zero() {
-            return Ok(());
+        if self.until_end_time().is_zero() {
+            match self.end.ask_leader(&self.cluster.clone().with_timeout(LEADER_TIMEOUT)) {
+                Err(error) if error.is_temporary() => self.end.ask_after(LEADER_TIMEOUT),
+                asked => asked?,
+            }
         }
-        match self.end.ask_leader(&self.cluster.clone().with_timeout(LEADER_TIMEOUT)) {
-            Err(error) if error.is_temporary() => self.end.ask_after(LEADER_TIMEOUT),
-            asked => asked?,
-        }
-        log_warnings(self.end.check_clocks(&self.cluster).as_slice());
-        Ok(())
+        self.end.check_clocks(&self.cluster)
     }
 
     pub(super) fn until_end_time(&self) -> Duration {

@@ -1,4 +1,4 @@
-//! Leaves out the events that a consumer must not get: its own outputs, and the rows of timers.
+//! Leaves out the events that a consumer must not get: its own outputs, and the retries that are not for it.
 //!
 //! Otherwise a consumer whose filter matches its outputs would process them for ever. A program may expect some of these events, so
 //! the reader warns of those.
@@ -6,7 +6,7 @@
 use super::filter::Filter;
 use crate::base::ids::{LogIndex, Offset, ProducerId};
 use crate::client::error::warn::warn;
-use crate::entry::{EventView, consumer_of, next_checked};
+use crate::entry::{EventView, Replay, Retry, consumer_of, next_checked, partition_of};
 
 /// The place of an event in the log, and the producers of its entry.
 #[derive(Clone, Copy)]
@@ -44,6 +44,8 @@ pub(super) struct Excluded {
     pub is_shared: bool,
     /// For a shared consumer, the id of one of its partitions.
     pub id: ProducerId,
+    /// One for each partition.
+    pub replays: Vec<Replay>,
     pub warned: OutputWarnings,
 }
 
@@ -55,13 +57,24 @@ pub(super) struct OutputWarnings {
     has_older_producer: bool,
 }
 
+/// Whether the first event of `bytes` is a retry that this reader must not get. A subscriber is no `consumer`, and gets none.
+#[cold]
+pub(super) fn is_withheld(bytes: &[u8], origin: Origin<'_>, consumer: Option<&Excluded>) -> bool {
+    let (event, _) = next_checked(bytes).expect("the bytes begin with a checked event");
+    let find = if consumer.is_some() { Retry::find_for_consumer } else { Retry::find };
+    let Some(retry) = find(origin.producer(&event), event.attributes) else { return false };
+    // An older retry was for an earlier consumer with this name.
+    let Some(own) = consumer.filter(|own| own.name == retry.consumer && !origin.is_older_than(own.id)) else {
+        return true;
+    };
+    let partition = if own.is_shared { partition_of(origin.offset, event.attributes) } else { 0 };
+    own.replays[partition].replaces(origin.offset, retry.original)
+}
+
 impl Excluded {
     /// Whether the consumer must not get the first event of `bytes`, which are the rest of the current entry.
     pub fn covers(&mut self, bytes: &[u8], origin: Origin<'_>, filter: &Filter) -> bool {
         let (event, rest) = next_checked(bytes).expect("the bytes begin with a checked event");
-        if event.is_timer_row() && !filter.names_timers(event.topic) {
-            return true;
-        }
         let producer = origin.producer(&event);
         if consumer_of(producer) != self.name {
             return false;

@@ -14,14 +14,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::excluded::{Excluded, Origin};
+use super::excluded::{Excluded, Origin, is_withheld};
 use super::passed::Passed;
 use crate::base::ids::{EntryId, LogIndex, Offset};
 use crate::client::error::Error;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{
-    AttributesView, EntryKind, EntryView, EventView, Passing, Stored, next_checked, raw_events,
+    AttributesView, EntryKind, EntryView, EventView, Passing, RETRY_SUFFIX, Stored, next_checked, raw_events,
 };
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
@@ -154,10 +154,12 @@ struct Stall {
 /// A subscription, across connections.
 pub(super) struct Feed {
     pub(super) filter: Filter,
-    /// A consumer, for which its outputs and the rows of timers don't match.
+    /// A consumer, for which its outputs don't match.
     pub(super) excluded: Option<Excluded>,
-    /// That consumer reads all topics, and has met deleted events. So it asks the nodes whether those were only rows of timers.
-    passes_timers: bool,
+    /// The reader gets the retries of all consumers, because it searches for the copies of an event.
+    pub(super) gets_all_retries: bool,
+    /// The current entry has a producer of retries, so each event needs a check.
+    may_have_retries: bool,
     /// Where the first connection starts.
     from: SubscribeFrom,
     /// The missing events that the subscription skips without an error. `None`: `stored` decides.
@@ -209,7 +211,8 @@ impl Feed {
         Self {
             filter,
             excluded: None,
-            passes_timers: false,
+            gets_all_retries: false,
+            may_have_retries: false,
             from,
             passing: None,
             stored: None,
@@ -258,8 +261,7 @@ impl Feed {
 
     /// The missing events that it still passes.
     pub(super) fn passing(&self) -> Passing {
-        let of_node =
-            self.stored.as_ref().filter(|_| !self.filter.matches_all()).map(|stored| stored.passing);
+        let of_node = self.stored.as_ref().map(|stored| stored.passing);
         let is_ahead = |passing: &Passing| self.position.is_none_or(|position| position < passing.before);
         self.passing.or(of_node).filter(is_ahead).unwrap_or(Passing::NONE)
     }
@@ -282,8 +284,8 @@ impl Feed {
         // An empty prefix is sent too, because this mode also makes the node stop a watcher at erased changes.
         let mode = if let Some(prefix) = &self.filter.key_prefix {
             SubscribeMode::Keys { prefix }
-        } else if asks_for_stored || !passing.is_none() || self.passes_timers {
-            SubscribeMode::Stored { passing, passes_timers: self.passes_timers }
+        } else if asks_for_stored || !passing.is_none() {
+            SubscribeMode::Stored { passing }
         } else {
             SubscribeMode::Complete
         };
@@ -337,10 +339,11 @@ impl Feed {
                 // Most subscribers need only the topic here, so the rest of an event is not decoded.
                 for (raw, bytes) in raw_events(&self.frame[current.at..current.end]) {
                     if current.next_offset >= self.position.unwrap_or(Offset(1)) {
-                        let is_excluded = self
-                            .excluded
-                            .as_mut()
-                            .is_some_and(|excluded| excluded.covers(bytes, current.origin(), &self.filter));
+                        let is_excluded =
+                            self.excluded.as_mut().is_some_and(|excluded| {
+                                excluded.covers(bytes, current.origin(), &self.filter)
+                            }) || (self.may_have_retries
+                                && is_withheld(bytes, current.origin(), self.excluded.as_ref()));
                         if self.filter.matches(raw.topic_text(bytes)) && !is_excluded {
                             // The node may have left out entries before it.
                             self.position = Some(current.next_offset);
@@ -369,6 +372,9 @@ impl Feed {
                 self.drop_frame();
                 return Err(error);
             }
+            let mut producers = self.current.iter().flat_map(|current| &current.producers);
+            self.may_have_retries =
+                !self.gets_all_retries && producers.any(|name| name.ends_with(RETRY_SUFFIX));
         }
     }
 
@@ -487,7 +493,7 @@ impl Feed {
     }
 
     /// The entry continues the log: it is later than the last one, chained to it if it is the very next, and no offset is
-    /// missing. (The node leaves out batches without a match.) `Err(None)`: offsets are missing or repeated.
+    /// repeated. (The node leaves out batches without a match.) `Err(None)`: offsets are repeated.
     fn check_order(&self, entry: &EntryView<'_>, expected: Offset) -> Result<(), Option<String>> {
         let header = entry.header();
         if let Some(last) = self.last {
@@ -498,10 +504,9 @@ impl Feed {
                 return Err(Some(format!("entry {} does not continue the entry before it", header.index)));
             }
         }
-        let starts_late = header.base_offset > expected && self.filter.matches_all();
         let starts_early = header.base_offset < expected && !self.may_start_before;
         let is_repeated = header.event_count > 0 && header.next_offset() <= expected;
-        if starts_late || starts_early || is_repeated { Err(None) } else { Ok(()) }
+        if starts_early || is_repeated { Err(None) } else { Ok(()) }
     }
 
     fn on_terms(&mut self, links: &mut Links, link: LinkRef, terms: &[EntryId]) -> Result<(), Error> {
@@ -518,7 +523,6 @@ impl Feed {
         // While a node reads old entries, it has committed more than it reports here.
         self.last_offset = self.last_offset.max(last_offset);
         let next = last_offset.next();
-        // This also moves a reader of all topics, because it gets no event that the archive has erased.
         let has_moved = self.position.is_some_and(|position| position < next);
         if has_moved {
             self.position = Some(next);
@@ -544,12 +548,6 @@ impl Feed {
         match error.code {
             SubscriptionErrorCode::BelowLogStart { first_offset } => {
                 let error = Error::Trimmed { asked: offset, first_offset: first_offset.0 };
-                // A reader of all topics has missed events. But a consumer gets no rows of timers, so it retries once, and asks to pass
-                // those.
-                if self.filter.matches_all() && !self.passes_timers {
-                    self.passes_timers = self.excluded.is_some() && !self.filter.names_any_timers();
-                    return if self.passes_timers { Ok(()) } else { Err(error) };
-                }
                 // Another node may have the topic lists which show that no deleted event matches.
                 self.note_unable(links, link, error);
             }
@@ -640,6 +638,11 @@ impl Handler for Feed {
             ServerMessage::Subscribed { subscription, start_offset, commit_index, last_offset }
                 if is_own(*subscription) =>
             {
+                if self.position.is_none()
+                    && self.stored.as_ref().is_some_and(|stored| stored.first < *start_offset)
+                {
+                    return Err(Error::skips_kept_events());
+                }
                 let starts_at_end = self.position.is_none()
                     && *last_offset > Offset::ZERO
                     && *start_offset == last_offset.next();

@@ -1,21 +1,19 @@
 //! Parses a reader's topic filters, and matches topics against them. Parsing warns of a likely mistake. The process remembers these
 //! warnings, so that it logs each only once.
 //!
-//! Nodes can send whole entries with events of other topics, so the client must filter too. Consumers get the rows of timers only if a
-//! filter names their table. So the filter also remembers the user's list, in which `*` replaces nothing.
+//! Nodes can send whole entries with events of other topics, so the client must filter too. `*` selects no internal topic, such as a table
+//! of timers.
 
 use crate::base::limits::FILTERS_MAX;
 use crate::client::error::Error;
 use crate::client::error::warn::{FILTER_WARNINGS, take_filter_warning, warn};
-use crate::entry::{LATER_PREFIX, matches_prefix, validate_topic};
+use crate::entry::{is_internal_topic, matches_prefix, validate_topic};
 
 /// One or more topics, or prefixes that end in `*`. An empty one selects everything.
 #[derive(Clone, Debug)]
 pub(crate) struct Filter {
     /// Sorted, so that copies of a program have the same list.
     parts: Vec<String>,
-    /// All filters of the user, even if `*` has replaced them in `parts`.
-    given: Vec<String>,
     /// The filters joined by spaces, as in a request. No topic contains a space.
     text: String,
     /// Only for the watcher of a table. Nodes can leave out events whose keys don't begin with this.
@@ -45,14 +43,14 @@ impl Filter {
             );
             FILTER_WARNINGS.warn_once(mistake);
         }
-        let mut parts: Vec<String> = list.iter().map(|text| (*text).to_owned()).collect();
+        let mut parts: Vec<String> =
+            list.iter().map(|text| if text.is_empty() { "*" } else { text }.to_owned()).collect();
         parts.sort_unstable();
         parts.dedup();
-        let given = parts.clone();
-        if let Some(all) = parts.iter().position(|part| matches!(&**part, "" | "*")) {
-            parts = vec![parts.swap_remove(all)];
+        if parts.iter().any(|part| part == "*") {
+            parts.retain(|part| part == "*" || is_internal_topic(part));
         }
-        Ok(Self { text: parts.join(" "), parts, given, key_prefix: None })
+        Ok(Self { text: parts.join(" "), parts, key_prefix: None })
     }
 
     pub fn error(text: &str) -> Error {
@@ -64,35 +62,23 @@ impl Filter {
     }
 
     pub fn matches_all(&self) -> bool {
-        matches!(self.text(), "" | "*")
+        self.parts.iter().any(|part| part == "*")
     }
 
     /// Whether it selects this topic without a wildcard.
     pub fn names(&self, topic: &str) -> bool {
-        self.given.iter().any(|part| part == topic)
+        self.parts.iter().any(|part| part == topic)
     }
 
     pub fn matches(&self, topic: &str) -> bool {
         self.parts.iter().any(|part| matches_part(part, topic))
     }
-
-    pub fn names_any_timers(&self) -> bool {
-        self.parts_of_timers().next().is_some()
-    }
-
-    /// Whether it asks for this table of timers, and not just for all topics.
-    pub fn names_timers(&self, table: &str) -> bool {
-        self.parts_of_timers().any(|part| matches_part(part, table))
-    }
-
-    fn parts_of_timers(&self) -> impl Iterator<Item = &String> {
-        self.given.iter().filter(|part| part.starts_with(LATER_PREFIX))
-    }
 }
 
 fn matches_part(part: &str, topic: &str) -> bool {
     match part.strip_suffix('*') {
+        Some("") => !is_internal_topic(topic),
         Some(prefix) => matches_prefix(topic, prefix),
-        None => part.is_empty() || part == topic,
+        None => part == topic,
     }
 }

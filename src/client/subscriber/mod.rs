@@ -39,7 +39,7 @@ use crate::client::cluster::notice::Notice;
 use crate::client::consumer::standby::OutputWatch;
 use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::position::Position;
-use crate::entry::{Passing, Stored};
+use crate::entry::{Passing, Replay, Stored};
 use crate::protocol::client::{Purpose, SubscribeFrom};
 
 /// Space for a few frames of entries.
@@ -61,7 +61,6 @@ const NEXT_SERVER_AFTER_NS: u64 = 250 * NS_PER_MS;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StartAt {
     /// The oldest stored event of the reader's topics. The reader passes the events that were deleted or given up before it began.
-    /// A reader of all topics starts at the oldest event from which on none is missing.
     Earliest,
     /// The next event to be committed.
     Latest,
@@ -314,7 +313,10 @@ impl Subscriber {
 
     /// The connection, if a direct read of it can replace a turn.
     fn direct_link(&self) -> Option<LinkRef> {
-        let is_reading = self.feed.is_subscribed && self.end.until_question().is_none() && !self.has_ended();
+        let is_reading = self.feed.is_subscribed
+            && self.end.until_question().is_none()
+            && !self.end.needs_check()
+            && !self.has_ended();
         self.feed
             .link
             .filter(|link| is_reading && self.links.is_live(*link) && self.links.can_read_directly())
@@ -359,10 +361,22 @@ impl Subscriber {
         self.feed.take_event()
     }
 
-    /// Leaves out what a consumer with this name publishes, or has published.
-    pub(super) fn exclude_outputs(&mut self, name: &str, is_shared: bool, id: ProducerId) {
+    /// Leaves out what a consumer with this name publishes, or has published. It gets that consumer's retries.
+    pub(super) fn exclude_outputs(
+        &mut self,
+        name: &str,
+        is_shared: bool,
+        id: ProducerId,
+        replays: Vec<Replay>,
+    ) {
         let warned = self.feed.excluded.take().map(|old| old.warned).unwrap_or_default();
-        self.feed.excluded = Some(Excluded { name: name.to_owned(), is_shared, id, warned });
+        self.feed.excluded = Some(Excluded { name: name.to_owned(), is_shared, id, replays, warned });
+    }
+
+    /// It also gets the retries of all consumers. Call this before the first event.
+    #[doc(hidden)]
+    pub const fn include_all_retries(&mut self) {
+        self.feed.gets_all_retries = true;
     }
 
     pub(super) const fn links(&self) -> &Links {

@@ -2,7 +2,7 @@
 //!
 //! The cluster deletes only single keys, so this is not atomic. Opening a producer again *fences* it: the cluster refuses its older writes.
 
-use super::{RowPage, Table, send_change};
+use super::{RowPage, Table};
 use crate::base::checksum::hash64;
 use crate::client::error::Error;
 use crate::client::publisher::Publisher;
@@ -64,7 +64,7 @@ impl Table {
             let time = self.cluster().system.unix_ns();
             for row in &rows {
                 let delete = RowChange::new(&self.name, &row.key, None);
-                send_change(delete, |event| publisher.send(event.with_timestamp_unix_ns(time)))?;
+                self.send_change(delete, |event| publisher.send(event.with_timestamp_unix_ns(time)))?;
             }
             publisher.flush()?;
             deleted += rows.len() as u64;

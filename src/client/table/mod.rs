@@ -10,7 +10,6 @@
 
 mod clear;
 mod lock;
-pub(super) mod owners;
 mod pool;
 mod read;
 mod state;
@@ -38,8 +37,8 @@ use super::publisher::{Event, Publisher, SharedPublisher};
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX};
 use crate::client::error::warn::warn;
-use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, validate_topic};
-use crate::protocol::client::{Owner, ReadKind, TableRead};
+use crate::entry::{CORRECTION_ATTRIBUTE, KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, validate_topic};
+use crate::protocol::client::{ReadKind, TableRead};
 
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -105,8 +104,8 @@ pub struct Table {
     name: String,
     /// The size limit that a read requests for one page. With `u32::MAX`, only the node's limit applies.
     page_bytes: u32,
-    /// The warnings about the last write, for a client of HTTP. The library has already logged them.
-    pub(crate) warnings: Vec<String>,
+    /// Its writes may change the state of a consumer.
+    is_forced: bool,
 }
 
 pub(crate) fn check_table_name(name: &str) -> Result<(), Error> {
@@ -170,16 +169,53 @@ impl Cluster {
         }
     }
 
-    /// The names of consumers and the tables with their states. An empty argument stands for any.
-    pub(crate) fn list_state_owners(&self, consumer: &str, table: &str) -> Result<Vec<Owner>, Error> {
-        let (owners, _) = RowReader::new(self)?.list_owners(table, consumer)?;
-        Ok(owners.items)
+    /// All consumers that have a state.
+    #[cfg(feature = "cli")]
+    pub(crate) fn list_state_owners(&self) -> Result<Vec<crate::protocol::client::Owner>, Error> {
+        Ok(RowReader::new(self)?.list_owners()?.items)
+    }
+
+    pub(super) fn has_rows(&self, table: &str) -> Result<bool, Error> {
+        RowReader::new(self)?.has_rows(table)
+    }
+
+    /// Checks that this table can become a consumer's state. Each expiry would end the consumer's program.
+    pub(super) fn check_new_state(&self, name: &str) -> Result<(), Error> {
+        let table = self.table(name)?;
+        let mut after = Vec::new();
+        loop {
+            let RowPage { mut rows, has_more, .. } = table.read_page(&[], &after)?;
+            if let Some(row) = rows.iter().find(|row| row.expiry.is_some()) {
+                return Err(Error::BadName(format!(
+                    "the table '{name}' can't be a state, because its row '{}' expires; put such rows without an expiry, or use another table",
+                    row.key[..row.key.len().min(60)].escape_ascii()
+                )));
+            }
+            match rows.pop().filter(|_| has_more) {
+                Some(last) => after = last.key,
+                None => return Ok(()),
+            }
+        }
     }
 }
 
 impl Table {
     const fn new(pool: Arc<TablePool>, name: String) -> Self {
-        Self { pool, name, page_bytes: u32::MAX, warnings: Vec::new() }
+        Self { pool, name, page_bytes: u32::MAX, is_forced: false }
+    }
+
+    /// Its writes are corrections, which may change the state of a consumer. The leader first ends that consumer's epoch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forced(self, is_forced: bool) -> Self {
+        Self { is_forced, ..self }
+    }
+
+    fn send_change<T>(&self, change: RowChange<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
+        send_change(change, |event| match self.is_forced {
+            true => send(event.with_attributes(&[event.attributes, &[(CORRECTION_ATTRIBUTE, &[])]].concat())),
+            false => send(event),
+        })
     }
 
     /// Its name.
@@ -302,15 +338,14 @@ impl Table {
         }
         let change = RowChange::new(&self.name, key, value);
         let time = self.cluster().system.unix_ns();
-        let (stored, owner_warning) = self.pool.write(std::slice::from_ref(&self.name), |publisher| {
-            let stored = send_change(change, |event| {
+        let stored = self.pool.write(std::slice::from_ref(&self.name), |publisher| {
+            if if_offset.is_some() {
+                self.pool.check_same_cluster()?;
+            }
+            self.send_change(change, |event| {
                 publisher.publish_alone(event.with_timestamp_unix_ns(time), timing, if_offset)
-            })?;
-            Ok((stored, publisher.owner_warning(change.table)))
+            })
         })?;
-        // A compare-and-set keeps its released results, so it only warns.
-        let replacement = if_offset.and_then(|_| self.pool.report_replacement()).map(str::to_owned);
-        self.warnings = owner_warning.into_iter().chain(replacement).collect();
         stored.ok_or_else(|| Error::Conflict { text: self.explain_conflict(key, if_offset) })
     }
 

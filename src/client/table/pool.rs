@@ -6,13 +6,12 @@
 //! A write without a result can still reach the leader, and undo a newer write. So the pool remembers its producer. The next current read or
 //! write of that table first opens the producer again, which fences the old write. A transaction first fences all such writes.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::read::RowReader;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::error::warn::warn;
 use crate::client::publisher::Publisher;
 use crate::client::system::process::{Process, lock_unless_forked};
 
@@ -28,7 +27,6 @@ pub(super) struct TablePool {
     process: Process,
     readers: Idle<RowReader>,
     publishers: Idle<NamedPublisher>,
-    has_warned_of_replacement: AtomicBool,
     unsettled: Arc<Mutex<Vec<UnsettledWrite>>>,
 }
 
@@ -94,7 +92,6 @@ impl TablePool {
             process: Process::current(),
             readers: Idle::new(),
             publishers: Idle::new(),
-            has_warned_of_replacement: AtomicBool::new(false),
             unsettled: Arc::clone(&unsettled),
         });
         if let Some(shared) = &mut shared {
@@ -143,15 +140,13 @@ impl TablePool {
         Ok(NamedPublisher { producer, publisher })
     }
 
-    /// A text if the program may have read its rows from another cluster than the one that it writes to. The first call also logs it.
-    pub fn report_replacement(&self) -> Option<&'static str> {
-        if !self.cluster.is_replaced() {
-            return None;
+    /// Call this before a write with conditions. The program may have read its rows from another cluster than the one that it writes to.
+    pub fn check_same_cluster(&self) -> Result<(), Error> {
+        if self.cluster.is_replaced() {
+            Err(Error::BadName(format!("cannot check the conditions: {REPLACED}")))
+        } else {
+            Ok(())
         }
-        if !self.has_warned_of_replacement.swap(true, Ordering::Relaxed) {
-            warn(format_args!("warning: {REPLACED}"));
-        }
-        Some(REPLACED)
     }
 
     /// Fences the writes of this table that had no result. Otherwise one could arrive late, and undo a newer write.

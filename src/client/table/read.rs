@@ -14,20 +14,12 @@ use crate::client::cluster::Cluster;
 use crate::client::due_time::DueTime;
 use crate::client::error::Error;
 use crate::protocol::client::{
-    ClientMessage, DuePlace, ListPage, Owner, Page, QueryOutcome, ReadKind, RequestErrorCode, RowDue, RowRef,
+    ClientMessage, DuePlace, ListPage, Page, QueryOutcome, ReadKind, RequestErrorCode, RowDue, RowRef,
     ServerMessage, TableRead, TableSize,
 };
 
 pub(super) struct RowReader {
     pub admin: Admin,
-}
-
-/// When other programs have last written the state of a consumer.
-pub(super) struct OtherWrite {
-    /// After this event, only the consumer has written the table.
-    pub written: Offset,
-    /// The last committed event.
-    pub committed: Offset,
 }
 
 /// The rows of one or more answers.
@@ -109,17 +101,10 @@ impl RowReader {
         Ok(!self.read(read, None)?.rows.is_empty())
     }
 
-    pub fn fetch_other_write(&mut self, table: &str, consumer: &str) -> Result<OtherWrite, Error> {
-        let (owners, applied) = self.list_owners(table, consumer)?;
-        // The leader watches the table only if it is this consumer's state. Otherwise each event can be such a write.
-        let written = owners.items.first().map_or(applied, |owner| owner.other_write);
-        Ok(OtherWrite { written, committed: applied })
-    }
-
-    /// Also returns the last event that the answer includes. An empty argument stands for any.
-    pub fn list_owners(&mut self, table: &str, consumer: &str) -> Result<(ListPage<Owner>, Offset), Error> {
-        let read = TableRead::new(ReadKind::Owners, table, consumer.as_bytes());
-        self.ask(read, None, |answer, applied| Some((ListPage::decode(answer)?, applied)))
+    /// All consumers that have a state.
+    #[cfg(feature = "cli")]
+    pub fn list_owners(&mut self) -> Result<ListPage<crate::protocol::client::Owner>, Error> {
+        self.ask(TableRead::new(ReadKind::Owners, "", &[]), None, |answer, _| ListPage::decode(answer))
     }
 
     pub fn list_tables(&mut self) -> Result<Vec<TableSize>, Error> {
@@ -170,22 +155,6 @@ impl RowReader {
 
 /// It gets an answer, and the last event that the answer includes.
 type Decode<T> = fn(&[u8], Offset) -> Option<T>;
-
-impl Admin {
-    /// The table that this consumer has as its state. `None`: it has no state, or this client may not read that table.
-    pub(in super::super) fn find_state_table(&mut self, consumer: &str) -> Result<Option<String>, Error> {
-        let read = TableRead::new(ReadKind::Owners, "", consumer.as_bytes());
-        let offset = Offset::ZERO;
-        let decode: Decode<Option<String>> = |answer, _| {
-            let mut owners: ListPage<Owner> = ListPage::decode(answer)?;
-            Some(owners.items.pop().map(|owner| owner.table))
-        };
-        self.ask(
-            |request_id, _| ClientMessage::ReadTable { request_id, is_current: true, offset, read },
-            |answer| judge(answer, offset, decode),
-        )
-    }
-}
 
 fn judge<T>(answer: &ServerMessage<'_>, wanted: Offset, decode: Decode<T>) -> Option<Verdict<T>> {
     let not_ready = |text: String| Verdict::Retry(Some(Error::NotReady { text }));

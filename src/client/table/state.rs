@@ -3,30 +3,23 @@
 //! A read from the cluster for each event would be slow, and would lack the puts that aren't written yet. So the cache keeps each row
 //! that was read, or put by a committed attempt. Puts of the current attempt stay apart, because the attempt can fail.
 //!
-//! A cached row can become wrong in two ways. Another worker may have had its partition, so a new opening drops the partition's rows.
-//! Or another program writes the table, so reads ask the leader for such writes twice a second. A full cache drops all rows except
-//! those with unacknowledged puts. This file never writes to the cluster.
+//! Other workers, and an operator's correction, write a partition's rows only between two of its openings. So a new opening drops those
+//! rows. A full cache drops all rows except those with unacknowledged puts. This file never writes to the cluster.
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::read::RowReader;
-use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::ROW_OVERHEAD_BYTES;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::error::warn::warn;
 use crate::client::subscriber::StoredEvent;
-use crate::client::system::System;
-use crate::entry::{KEY_ATTRIBUTE, PARTITIONS, RETRY_SUFFIX, RowChange, checked_events, partitions_in};
+use crate::entry::{KEY_ATTRIBUTE, PARTITIONS, RowChange, checked_events, partitions_in};
 
 /// Above this size, the cache forgets all rows whose outputs are acknowledged.
 const BYTES_MAX: usize = 64 << 20;
-/// After this time, the cache asks again whether another program has written the table.
-const CHECK_NS: u64 = 500 * NS_PER_MS;
 
 /// `None`: the key has no row.
 type Value = Option<Box<[u8]>>;
@@ -35,8 +28,6 @@ struct CachedRow {
     value: Value,
     /// The sequence of the output that has written the row. Zero if the row was read.
     sequence: Sequence,
-    /// The value of `Rows::other_writes` when the row was cached. If that has grown since, the row may be outdated.
-    other_writes: u64,
 }
 
 fn size_of(key: &[u8], known: &CachedRow) -> usize {
@@ -62,8 +53,6 @@ pub(in super::super) struct PlaceInAttempt {
 struct Partition {
     /// Another worker may have written rows between two openings.
     opening: Opening,
-    /// The first unacknowledged output when the attempt began.
-    unacknowledged: Sequence,
     rows: HashMap<Box<[u8]>, CachedRow>,
 }
 
@@ -76,11 +65,6 @@ struct Rows {
     offset: Option<Offset>,
     /// The cluster has not answered during this attempt.
     failure: Option<Error>,
-    /// How often a check has found that other programs may have written the table.
-    other_writes: u64,
-    /// The last event that this count includes.
-    checked_until: Offset,
-    next_check_ns: u64,
     /// The last event of the current attempt that has used the state.
     place: PlaceInAttempt,
     /// The puts of that attempt that later events must see.
@@ -89,37 +73,15 @@ struct Rows {
 
 pub(in super::super) struct State {
     table: String,
-    consumer: String,
     is_shared: bool,
-    has_warned_of_retry: AtomicBool,
-    system: Arc<dyn System>,
     rows: Mutex<Rows>,
 }
 
-pub(in super::super) struct OpenedState {
-    pub state: Arc<State>,
-    pub has_rows: bool,
-}
-
 impl State {
-    pub fn open(
-        cluster: &Cluster,
-        consumer: &str,
-        is_shared: bool,
-        table: &str,
-    ) -> Result<OpenedState, Error> {
+    pub fn open(cluster: &Cluster, is_shared: bool, table: &str) -> Result<Arc<Self>, Error> {
         let mut reader = RowReader::new(cluster)?;
-        // This read also fails early if the client may not read the table.
-        let has_rows = reader.has_rows(table)?;
-        let owners = cluster.list_state_owners("", table)?;
-        if let Some(other) =
-            owners.iter().map(|owner| owner.consumer.as_str()).find(|other| *other != consumer)
-        {
-            warn(format_args!(
-                "warning: the consumers '{consumer}' and '{other}' have the same table '{table}' as their state, so its rows can be \
-                 wrong; use one table for each, or delete the old consumer"
-            ));
-        }
+        // This read fails early if the client may not read the table.
+        reader.has_rows(table)?;
         let rows = Mutex::new(Rows {
             reader,
             partitions: (0..PARTITIONS).map(|_| Partition::default()).collect(),
@@ -127,18 +89,10 @@ impl State {
             bytes_max: BYTES_MAX,
             offset: None,
             failure: None,
-            other_writes: 0,
-            checked_until: Offset::ZERO,
-            next_check_ns: 0,
             place: PlaceInAttempt::default(),
             pending: HashMap::new(),
         });
-        let table = table.to_owned();
-        let consumer = consumer.to_owned();
-        let system = Arc::clone(&cluster.system);
-        let has_warned_of_retry = AtomicBool::new(false);
-        let state = Arc::new(Self { table, consumer, is_shared, has_warned_of_retry, system, rows });
-        Ok(OpenedState { state, has_rows })
+        Ok(Arc::new(Self { table: table.to_owned(), is_shared, rows }))
     }
 
     fn lock(&self) -> MutexGuard<'_, Rows> {
@@ -163,7 +117,6 @@ impl State {
         // The set has one bit for each partition, so `u64::MAX` selects all.
         for partition in partitions_in(if is_full { u64::MAX } else { partitions }) {
             let Some((opening, unacknowledged)) = find(partition) else { break };
-            rows.partitions[partition].unacknowledged = unacknowledged;
             if std::mem::replace(&mut rows.partitions[partition].opening, opening) != opening {
                 // Each sequence is below this one, so all rows of the partition are dropped.
                 rows.forget(partition, Sequence(u64::MAX));
@@ -180,25 +133,11 @@ impl State {
         partition: usize,
         place: PlaceInAttempt,
     ) -> StateOfEvent {
-        self.warn_of_retry(event);
         let key = || {
             let (_, key) = event.attributes().find(|(name, _)| *name == KEY_ATTRIBUTE).unwrap_or_default();
             key.into()
         };
         StateOfEvent { state: Arc::clone(self), partition, place, key: self.is_shared.then(key) }
-    }
-
-    /// The log has a retried event twice. The consumer can't know whether its rows include the original, so it only warns.
-    fn warn_of_retry(&self, event: &StoredEvent<'_>) {
-        let Some(failed) = event.producer.strip_suffix(RETRY_SUFFIX) else { return };
-        if !self.has_warned_of_retry.swap(true, Ordering::Relaxed) {
-            warn(format_args!(
-                "warning: the event at offset {} repeats a dead letter of '{failed}'. If consumer '{}' has handled the original \
-                 successfully, for example in a replay, its state '{}' counts the event twice; then skip events with the attribute \
-                 `tercet.dead_letter`. Further retried events get no warning",
-                event.offset, self.consumer, self.table
-            ));
-        }
     }
 
     /// Why the attempt that ends now doesn't count.
@@ -209,28 +148,9 @@ impl State {
 
 impl Rows {
     fn get(&mut self, state: &State, partition: usize, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let now_ns = state.system.now_ns();
-        if now_ns >= self.next_check_ns {
-            let other_write = self.reader.fetch_other_write(&state.table, &state.consumer)?;
-            if other_write.written > self.checked_until {
-                // All cached rows now count as outdated, and the next read asks the leader.
-                self.other_writes += 1;
-                self.offset = None;
-            }
-            self.checked_until = other_write.committed;
-            self.next_check_ns = now_ns + CHECK_NS;
+        if let Some(known) = self.partitions[partition].rows.get(key) {
+            return Ok(known.value.as_deref().map(<[u8]>::to_vec));
         }
-        let Partition { rows, unacknowledged, .. } = &self.partitions[partition];
-        if let Some(known) = rows.get(key) {
-            let is_fresh = known.other_writes == self.other_writes;
-            // The cluster may not have an unacknowledged put yet, so a read can't replace its value.
-            if is_fresh || known.sequence >= *unacknowledged {
-                return Ok(known.value.as_deref().map(<[u8]>::to_vec));
-            }
-            // The read must include this consumer's own put.
-            self.offset = self.offset.filter(|_| known.sequence == Sequence::ZERO);
-        }
-
         let (row, offset) = self.reader.get(&state.table, key, self.offset)?;
         self.offset.get_or_insert(offset);
         let value = row.map(|row| row.value);
@@ -239,7 +159,7 @@ impl Rows {
     }
 
     fn remember(&mut self, partition: usize, key: &[u8], value: Option<&[u8]>, sequence: Sequence) {
-        let known = CachedRow { value: value.map(Box::from), sequence, other_writes: self.other_writes };
+        let known = CachedRow { value: value.map(Box::from), sequence };
         self.bytes += size_of(key, &known);
         let rows = &mut self.partitions[partition].rows;
         match rows.get_mut(key) {

@@ -59,30 +59,21 @@ impl Cluster {
 }
 
 impl Timers {
-    /// The next `count_max` timers, the earliest first. `filter` is a topic, or a prefix that ends in `*`. Topics that this client
-    /// may not read are left out. A warning says so, unless the filter selects everything.
+    /// The next `count_max` timers, the earliest first. `filter` is a topic, or a prefix that ends in `*`. `*` lists the topics
+    /// that this client may read.
     ///
     /// A long list is read in parts, so it can lack a timer that is moved meanwhile.
     ///
     /// # Errors
-    /// The filter is not valid, or there is no leader in time.
+    /// The filter is not valid, it names topics that this client may not read, or there is no leader in time.
     pub fn list(&self, filter: &str, count_max: usize) -> Result<Vec<Timer>, Error> {
-        self.list_with_warning(filter, count_max).map(|(timers, _)| timers)
-    }
-
-    /// Also returns the warning about topics that this client may not read.
-    pub(crate) fn list_with_warning(
-        &self,
-        filter: &str,
-        count_max: usize,
-    ) -> Result<(Vec<Timer>, Option<String>), Error> {
         if filter.starts_with(LATER_PREFIX) {
             // The user has named a table of timers instead of its topic. `later_table` refuses that prefix, with an error that says so.
             later_table(filter.trim_end_matches('*'))?;
         }
         let filter = Filter::parse(&[filter])?;
         let may_read = |filter: &str| self.0.read(|reader| reader.admin.may_read(filter));
-        let warning = self.0.cluster.report_hidden_topics(&filter, may_read)?;
+        self.0.cluster.check_listing(&filter, may_read)?;
         let read = |clock: DueClock| {
             // In a read of timers, the key is the clock's number followed by the topic filter.
             let key = [&[clock as u8], filter.text().as_bytes()].concat();
@@ -103,7 +94,7 @@ impl Timers {
             let unix_left = unix_timers.peek().map_or(Duration::MAX, left);
             if unix_left < log_left { unix_timers.next() } else { log_timers.next() }
         });
-        Ok((merged.take(count_max).collect(), warning))
+        Ok(merged.take(count_max).collect())
     }
 
     /// Cancels a timer. True: its event is never published. False: there is no such timer, for example because it has fired.

@@ -341,12 +341,6 @@ impl Transactions {
     /// After any other error, this call has stored nothing: a [`Conflict`](Error::Conflict), a [reused id](Error::IdReused), bad input,
     /// a missing permission, [full](Error::TablesFull) tables, or no leader in time.
     pub fn commit(&self, transaction: &Transaction) -> Result<Committed, Error> {
-        self.commit_with_warnings(transaction).map(|(committed, _)| committed)
-    }
-
-    /// Also returns a warning for each written table that is the state of a consumer.
-    #[doc(hidden)]
-    pub fn commit_with_warnings(&self, transaction: &Transaction) -> Result<(Committed, Vec<String>), Error> {
         transaction.check()?;
         let now_unix_ns = self.0.cluster.system.unix_ns();
         transaction.with_events(now_unix_ns, |events| {
@@ -360,14 +354,10 @@ impl Transactions {
             // An earlier transaction without a result may have no table in common with this one, but must not follow it.
             self.0.settle_all()?;
             self.0.write(&tables, |publisher| {
-                if let Some(reason) =
-                    self.0.report_replacement().filter(|_| !transaction.conditions.is_empty())
-                {
-                    return Err(Error::BadName(format!("cannot check the conditions: {reason}")));
+                if !transaction.conditions.is_empty() {
+                    self.0.check_same_cluster()?;
                 }
-                let committed = publisher.publish_together(events, &transaction.conditions, sum)?;
-                let warnings = tables.iter().filter_map(|table| publisher.owner_warning(table));
-                Ok(committed.map(|committed| (committed, warnings.collect())))
+                publisher.publish_together(events, &transaction.conditions, sum)
             })?
         })
     }

@@ -19,7 +19,10 @@ use crate::client::error::Error;
 use crate::client::links::Waker;
 use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};
 use crate::client::wait::{Client, sealed::Wait};
-use crate::entry::{KEY_ATTRIBUTE, LATER_PREFIX, RowChange, TIMERS_PRODUCER, check_key, encode_delayed};
+use crate::entry::{
+    DEAD_LETTER_ATTRIBUTE, KEY_ATTRIBUTE, LATER_PREFIX, RETRY_ATTRIBUTE, RETRY_SUFFIX, RowChange,
+    TIMERS_PRODUCER, check_key, encode_delayed,
+};
 
 /// A [`Watcher`] returns all rows as `Put`, then `CaughtUp` once, and then each change.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -85,8 +88,8 @@ impl StoredEvent<'_> {
         self.producer == TIMERS_PRODUCER && matches!(self.change(), Some(Change::Delete { .. }))
     }
 
-    /// Whether it only sets or ends a timer. Such a row can have the body of an event that is not due yet, so a subscriber of all
-    /// topics should skip it. The delayed event comes later, in its own topic.
+    /// Whether it only sets or ends a timer. Such a row can have the body of an event that is not due yet, so only a reader
+    /// that names `tercet.later.TOPIC` gets it. The delayed event comes later, in its own topic.
     #[must_use]
     pub fn is_timer_row(&self) -> bool {
         Change::is_table_of_timers(self.topic)
@@ -103,7 +106,18 @@ impl Change {
         attributes: impl IntoIterator<Item = (&'a str, &'a [u8])>,
         body: &'a [u8],
     ) -> Option<Self> {
-        let row = RowChange::find(topic, attributes, body)?;
+        let row = if producer.ends_with(RETRY_SUFFIX) {
+            // A retry changes no table. But its consumer has failed at this change, and must see it again.
+            let all = Vec::from_iter(attributes);
+            let is_retry = all.iter().any(|(name, _)| *name == RETRY_ATTRIBUTE);
+            RowChange::find(
+                topic,
+                all.into_iter().filter(|(name, _)| !is_retry || *name != DEAD_LETTER_ATTRIBUTE),
+                body,
+            )?
+        } else {
+            RowChange::find(topic, attributes, body)?
+        };
         let key = check_key(row.key).is_ok().then(|| row.key.to_vec())?;
         // An event carries its delay, not a time of the log, so zero is subtracted.
         let expiry = row.time_of(producer).map(|time| DueTime::of_row(time, 0));

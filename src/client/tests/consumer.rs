@@ -77,7 +77,7 @@ fn second_consumer_replaces_the_first() {
     let error = first.flush().unwrap_err();
     assert_eq!(
         error.to_string(),
-        "consumer 'mailer' was opened again elsewhere (epoch 2); let only one program use the name"
+        "consumer 'mailer' was opened again elsewhere, or its state was corrected (epoch 2); let only one program use the name"
     );
     assert_eq!(first.next(TIMEOUT), Err(error));
     assert_eq!(next_offset(&mut second), 1);
@@ -361,7 +361,7 @@ fn deleted_events_are_reported_with_the_gap() {
     consumer.flush().unwrap();
     cluster.state().first_offset = 50;
     let explanation = "consumer 'mailer' is at offset 2, but events before 50 are missing: 48 events were deleted unread; \
-                       continue with `tercet consumer reset mailer --to earliest`";
+                       continue with `tercet consumer reset mailer --to next`";
     assert_eq!(open(&cluster).unwrap_err().to_string(), explanation);
 }
 

@@ -80,13 +80,6 @@ fn program() {
             drop(publisher.close());
             end_after_refusal(ending.ends_with("exit"));
         }
-        "deletion" => {
-            drop(publisher.close());
-            let cluster = super::consumer::start(1);
-            drop(super::consumer::open(&cluster).unwrap());
-            // The fake leader answers no deletion.
-            cluster.client().with_timeout(Duration::from_secs(3)).delete_consumer("mailer").unwrap_err();
-        }
         "filters" => {
             drop(publisher.close());
             for filter in ["a,b", "orders.*", "orders.>", "a,b"] {
@@ -151,12 +144,6 @@ fn consumer_warns_of_refused_outputs() {
         let warnings = lines.iter().filter(|line| line.contains("consumer 'mailer' has ended"));
         assert_eq!(warnings.count(), 1, "{ending}: {lines:?}");
     }
-}
-
-#[test]
-fn unconfirmed_deletion_gets_a_warning() {
-    let lines = run("deletion");
-    assert!(lines.iter().any(|line| line.contains("'mailer' may be deleted or not")), "{lines:?}");
 }
 
 #[test]

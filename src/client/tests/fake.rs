@@ -405,6 +405,7 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         ClientMessage::OpenConsumer { .. }
         | ClientMessage::DescribeConsumers { .. }
         | ClientMessage::FindWaiting { .. }
+        | ClientMessage::GetBinding { .. }
         | ClientMessage::Advance(_) => {
             state.consumer.answer(message).iter().for_each(|answer| send(stream, answer));
         }

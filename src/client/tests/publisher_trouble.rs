@@ -290,37 +290,3 @@ fn refused_events_may_be_written_if_they_were_sent_before() {
         assert_eq!(publisher.has_written_nothing(), !was_sent);
     }
 }
-
-#[test]
-fn resent_row_asks_for_its_owner_again() {
-    let cluster = FakeCluster::start(1);
-    cluster.state().ack_limit = 0;
-    let mut publisher = cluster.client().publisher("p").unwrap();
-    publisher.put("t", "k", "v").unwrap();
-    let started = Instant::now();
-    while cluster.state().frames.is_empty() {
-        assert!(started.elapsed() < TIMEOUT);
-        publisher.poll(Duration::from_millis(1)).unwrap().count();
-    }
-    assert_eq!(publisher.owner_warning("t"), None);
-    cluster.cut(1);
-    cluster.release();
-    flush(&mut publisher);
-    assert!(cluster.state().table_reads >= 2);
-}
-
-#[test]
-fn writer_warns_of_an_unchecked_table() {
-    let cluster = FakeCluster::start(1);
-    let mut publisher = cluster.client().publisher("p").unwrap();
-    let started = Instant::now();
-    // A pause of this thread can begin a new interval, with a new limit.
-    while publisher.owner_warning("unchecked").is_none() {
-        assert!(started.elapsed() < TIMEOUT);
-        for number in 0..150 {
-            publisher.put(&format!("t{number}"), "k", "v").unwrap();
-        }
-        flush(&mut publisher);
-    }
-    assert!(publisher.owner_warning("unchecked").unwrap().contains("too many tables"));
-}

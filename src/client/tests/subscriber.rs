@@ -303,10 +303,6 @@ fn filter_allows_missing_entries() {
     drop(state);
     let mut subscriber = cluster.client().subscribe(StartAt::Earliest, "even").unwrap();
     assert_eq!(read_offsets(&mut subscriber, 24).unwrap().len(), 12);
-    let mut subscriber = cluster.client().subscribe(StartAt::Earliest, "").unwrap();
-    let error = read_offsets(&mut subscriber, 24).unwrap_err();
-    assert!(matches!(error, Error::OffsetGap { expected: 1, found: 5, .. }), "{error}");
-    assert_eq!(error.exit_code(), 4);
 }
 
 #[test]
@@ -463,8 +459,9 @@ fn slow_node_is_asked_before_events_count_as_deleted() {
     assert_eq!(client.subscribe(StartAt::Offset(14), "t*").unwrap_err(), refused);
     assert!(cluster.state().subscribes.len() > 4, "it retries while node 3 is frozen");
     cluster.state().frozen.clear();
-    assert_eq!(client.subscribe(StartAt::Offset(14), "").unwrap_err(), refused);
-    assert_eq!(client.subscribe(StartAt::Offset(14), "t*").unwrap().position().offset, 14);
+    for filter in ["", "t*"] {
+        assert_eq!(client.subscribe(StartAt::Offset(14), filter).unwrap().position().offset, 14);
+    }
 }
 
 #[test]

@@ -10,8 +10,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use super::account::{Account, TIMEOUT, read_error};
 use super::warnings::{shown, warn};
 use crate::base::clock::NS_PER_MS;
+use crate::base::ids::Offset;
 use crate::client::{Error, Read, ReadFrom, Reading, StartAt};
-use crate::entry::Passing;
+use crate::entry::{Passing, Stored};
 use crate::kafka::wire::response::Found;
 use crate::kafka::wire::{Code, Partition};
 
@@ -44,7 +45,8 @@ pub fn list_offsets<'a>(
 fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Error> {
     let in_log = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
     let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(u64::MAX / NS_PER_MS));
-    if let Some(step) = account.cluster.explain_clock_step(time) {
+    // Kafka's answer is the first record from that time on, even if earlier times follow.
+    if let Err(step @ Error::WrongClock { .. }) = account.cluster.check_clocks(time) {
         warn(format_args!("a client searches the topic '{}' by time: {step}", shown(topic)));
     }
 
@@ -57,11 +59,17 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
         return Ok(Found::default());
     }
 
-    let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
     // The high watermarks can lack archived events, so the search goes at least up to `in_log`.
     let search = Search { account, topic, end: in_log.max(last_offset + 1) };
-    // `from` already stands for the time, so the limit 0 accepts the first event.
-    let found = search.find_first(from, 0);
+    // Kafka has no error for a time whose records are deleted.
+    let stored = match may_be_archived {
+        true => account.cluster.find_stored_since(&[topic], time),
+        false => Ok(Stored { first: Offset(in_log), ..Stored::default() }),
+    };
+    let found = stored.and_then(|Stored { first, passing, lost }| {
+        // `first` already stands for the time, so the limit 0 accepts the first event.
+        search.find_first(first.0, passing, lost.first().map(|lost| lost.first.0), 0)
+    });
 
     let watermarks = account.ends.watermarks();
     let start = watermarks.start(topic);
@@ -75,7 +83,7 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     drop(watermarks);
     match reads_from_start {
         true if start >= search.end => Ok(Found::default()),
-        true => search.find_first(ReadFrom::Passing(StartAt::Offset(start), Passing::LOSSES), time_ms),
+        true => search.find_first(start, Passing::LOSSES, Some(start), time_ms),
         false => found,
     }
 }
@@ -88,18 +96,19 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// The first event from there on that was written at this time or later.
-    fn find_first(&self, from: ReadFrom, time_ms: u64) -> Result<Found, Error> {
+    /// The first event from `start` on that was written at this time or later. If the search passes lost archived events after
+    /// `passed_from`, the wanted event may be among them, so they are logged.
+    fn find_first(
+        &self,
+        start: u64,
+        passing: Passing,
+        mut passed_from: Option<u64>,
+        time_ms: u64,
+    ) -> Result<Found, Error> {
         let Account { cluster, ends, .. } = self.account;
-        // Kafka has no warning for a time whose records are deleted.
-        let Reading { mut subscriber, first_lost, .. } =
-            cluster.open_read(&Read::new(&[self.topic], from))?;
+        let from = ReadFrom::Passing(StartAt::Offset(start), passing);
+        let Reading { mut subscriber, .. } = cluster.open_read(&Read::new(&[self.topic], from))?;
         subscriber.end_before(self.end);
-        // If the search passes lost archived events after this offset, the wanted event may be among them, so they are logged.
-        let mut passed_from = match from {
-            ReadFrom::Passing(StartAt::Offset(start), _) => Some(start),
-            _ => first_lost,
-        };
 
         let deadline = cluster.now() + TIMEOUT;
         let mut found = Found::default();

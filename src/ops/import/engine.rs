@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use super::event::{FieldError, Fields, InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
 use super::lines::{LineNumbers, list_numbers};
-use super::lost_times::LostTimes;
 use super::tally::Tally;
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::base::pace::Pace;
@@ -36,8 +35,6 @@ pub struct Job<'a> {
     pub keeps_first: bool,
     /// The rate. `None`: as fast as the cluster acknowledges.
     pub pace: Option<Pace>,
-    /// Counts the copied rows that lose their due times, and has the warnings for them.
-    pub lost_times: LostTimes,
 }
 
 /// How far a run is.
@@ -155,12 +152,10 @@ pub fn run(publisher: &mut Publisher, input: Input, job: Job<'_>, observer: &mut
         reused_ids: None,
         started: Instant::now(),
     };
-    engine.warn(engine.job.lost_times.warn_at_start());
     let outcome = engine.publish_lines();
     // Another error has ended the run first. Its advice continues after these lines.
     let reused = engine.reused_ids.take();
     engine.warn(reused.map(|reused| format!("{reused}. Such a line is not stored")));
-    engine.warn(engine.job.lost_times.warn_at_end());
     // A duplicate doesn't restore a row that was deleted or changed since its first run.
     if engine.job.fields.are_rows && engine.tally.duplicates > engine.tally.id_conflicts {
         engine.warn(Some(OLD_ROWS));
@@ -194,7 +189,10 @@ impl Engine<'_> {
                 Pause::Refused if unanswered == 0 => return self.finish(&InputEnd::Complete),
                 _ => {}
             }
-            let ControlFlow::Continue(wait_max) = turn else { return Err(Stop::Interrupted) };
+            let ControlFlow::Continue(wait_max) = turn else {
+                self.take_answers();
+                return Err(Stop::Interrupted);
+            };
 
             let wait = match pause {
                 Pause::Burst => Duration::ZERO,
@@ -273,16 +271,11 @@ impl Engine<'_> {
             self.tally.record_direct_write(event.topic, row.as_ref());
             self.tally.imported_times.note(&parsed);
 
-            // With `fields.due`, a copied row gets a new time anyway.
-            let is_time_lost = fields.due.is_none() && row.is_some_and(|row| row.is_timed_put());
             let copy_warnings = parsed.copy_warnings;
             if self.tally.published == 0 && !self.job.is_json && is_printed_event(line) {
                 self.observer.on_printed_event();
             }
             copy_warnings.into_iter().for_each(|warning| self.warn(Some(warning)));
-            if is_time_lost && let Some(early_warning) = self.job.lost_times.add(number) {
-                self.observer.on_warning(early_warning.trim_start_matches("warning: "));
-            }
             self.input.advance();
             self.tally.record_sent(now);
         }
@@ -305,6 +298,14 @@ impl Engine<'_> {
             self.record_reused_id(error)?;
             wait = Duration::ZERO;
         }
+    }
+
+    /// Takes the answers that have arrived. The advice continues after their lines, so a refusal among them must be reported.
+    fn take_answers(&mut self) {
+        let mut before = None;
+        while before.replace(self.tally.acknowledged) != Some(self.tally.acknowledged)
+            && self.poll(Duration::ZERO).is_ok()
+        {}
     }
 
     /// Returns any other error.
@@ -361,6 +362,7 @@ fn parse_line<'a>(
 ) -> Result<Result<InputEvent<'a>, FieldError>, String> {
     if job.fields.are_exported {
         return Ok(InputEvent::parse_row(topic, line, job.fields.id_prefix_of_timers())?
+            .map(|row| row.forced(job.fields.is_forced))
             .map_err(|reason| FieldError { flag: "key", reason }));
     }
     let event = if job.is_json { InputEvent::parse(topic, line)? } else { InputEvent::plain(topic, line) };

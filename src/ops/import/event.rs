@@ -16,8 +16,8 @@ use super::field::{find_field, to_text};
 use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
 use crate::client::{Cluster, Due, DueTime, Event, Timing};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, INPUT_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, ROW_ATTRIBUTE,
-    RowChange, check_key, target_topic,
+    CORRECTION_ATTRIBUTE, DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, INPUT_ATTRIBUTE, KEY_ATTRIBUTE,
+    POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, check_key, is_time_attribute, target_topic,
 };
 
 /// The longest key of an event that is no row. Half of the space remains for other attributes.
@@ -38,6 +38,8 @@ pub struct Fields {
     pub are_exported: bool,
     /// Exported timers get no ids, so they are set even if an earlier import has set them.
     pub repeats_timers: bool,
+    /// The exported rows may change the state of a consumer.
+    pub is_forced: bool,
     /// A line without a valid key is only counted.
     pub skips_bad_keys: bool,
     /// When each row expires, or when each other event is due.
@@ -81,6 +83,8 @@ pub struct InputEvent<'a> {
     pub timestamp_unix_ns: Option<u64>,
     /// The expiry of an exported row, or the timer of an exported event.
     pub due: Option<Due>,
+    /// The expiry that the original of a copied row had.
+    pub copied_expiry: Option<DueTime>,
     /// The offset that an exported timer had, or zero.
     pub exported_offset: u64,
     pub copy_warnings: Vec<&'static str>,
@@ -98,6 +102,8 @@ struct Line {
     #[serde(default)]
     priority: u8,
     timestamp_unix_ns: Option<u64>,
+    /// The delay of an expiring row counts from this time.
+    written_unix_ns: Option<u64>,
     // These fields say where the original was stored. The copy gets its own values.
     #[serde(default, rename = "offset")]
     _offset: IgnoredAny,
@@ -107,8 +113,6 @@ struct Line {
     _producer: IgnoredAny,
     #[serde(default, rename = "sequence")]
     _sequence: IgnoredAny,
-    #[serde(default, rename = "written_unix_ns")]
-    _written_unix_ns: IgnoredAny,
 }
 
 /// A row as `table export` prints it.
@@ -182,6 +186,7 @@ impl<'a> InputEvent<'a> {
             priority: 0,
             timestamp_unix_ns: None,
             due: None,
+            copied_expiry: None,
             exported_offset: 0,
             copy_warnings: Vec::new(),
         }
@@ -196,11 +201,25 @@ impl<'a> InputEvent<'a> {
         };
         let body = choose_bytes("body", line.body, line.body_base64)?;
         let mut attributes = decode_attributes(line.attributes)?;
+        // Only the user of this import can force a write.
+        attributes.retain(|(name, _)| name != CORRECTION_ATTRIBUTE);
         // A letter has the id of its event, which is unique only in the event's topic.
         if copies::is_dead_letter(&topic, &attributes) {
             attributes.retain(|(name, _)| name != ID_ATTRIBUTE);
         }
+        let row = RowChange::find(&topic, attributes.iter().map(|(name, value)| (&**name, &**value)), &body);
+        let copied_expiry =
+            row.and_then(|row| DueTime::of_copy(&row)).map(|expiry| match (expiry, line.written_unix_ns) {
+                (DueTime::After(delay), Some(written)) => {
+                    DueTime::At(UNIX_EPOCH + Duration::from_nanos(written) + delay)
+                }
+                _ => expiry,
+            });
+        if copied_expiry.is_some() {
+            attributes.retain(|(name, _)| !is_time_attribute(name));
+        }
         Ok(Self {
+            copied_expiry,
             copy_warnings: copies::list_warnings(&topic, &attributes),
             topic,
             body: Cow::Owned(body),
@@ -273,7 +292,7 @@ impl<'a> InputEvent<'a> {
             (Some(Due { time, name: None }), _) => Timing::Expiring(*time),
             (None, Some(due)) if fields.are_rows => Timing::Expiring(due.time),
             (Some(due), _) | (None, Some(due)) => Timing::Later(due),
-            (None, None) => Timing::Now,
+            (None, None) => self.copied_expiry.map_or(Timing::Now, Timing::Expiring),
         }
     }
 
@@ -283,6 +302,14 @@ impl<'a> InputEvent<'a> {
         let mark = RowChange::new(&self.topic, &[], Some(&[])).mark();
         self.attributes.retain(|(name, _)| name != DEAD_LETTER_ATTRIBUTE);
         self.set(ROW_ATTRIBUTE, mark);
+    }
+
+    /// With `is_forced`, the row may change the state of a consumer.
+    pub(super) fn forced(mut self, is_forced: bool) -> Self {
+        if is_forced {
+            self.set(CORRECTION_ATTRIBUTE, String::new());
+        }
+        self
     }
 
     /// Sets attributes to fields of the body. The error names the attribute, and says what is wrong.

@@ -9,5 +9,4 @@ mod field;
 pub mod imported_times;
 pub mod input;
 pub mod lines;
-pub mod lost_times;
 pub mod tally;

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::{PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX, WRITES_MAX};
-use crate::entry::{EventView, Passing};
+use crate::entry::{EventView, PARTITIONS, Passing, Replay};
 
 use super::super::frame::{Field, Fields, ProtocolError, wire_choice, wire_struct};
 use super::{EventsError, FILTER_BYTES_MAX, Publish};
@@ -33,7 +33,7 @@ pub enum Opening<'a> {
         /// The table with the consumer's state, or empty.
         table: &'a str,
     },
-    /// At this position, in a new epoch. The consumer must exist, and keeps its filter and its table.
+    /// At this position, in a new epoch. The consumer must exist, and keeps its filter and its table. One with a state can't go back.
     Reset {
         position: Offset,
         /// The missing events that it passes.
@@ -48,12 +48,18 @@ pub enum Opening<'a> {
         filter: &'a str,
         table: &'a str,
     },
+    /// Like `Reset`, but a consumer with a state can go back too.
+    Rewind { position: Offset, passing: Passing },
+    /// At its stored position, in a new epoch, and with this filter and table whatever it had before. This changes all partitions.
+    Rebind { filter: &'a str, table: &'a str },
 }
 
 wire_choice!(Opening<'a> {
     1 => Continue { filter: name(FILTER_BYTES_MAX), table: name(TOPIC_BYTES_MAX) },
     2 => Reset { position, passing },
     3 => Create { position, passing, is_shared, filter: name(FILTER_BYTES_MAX), table: name(TOPIC_BYTES_MAX) },
+    4 => Rewind { position, passing },
+    5 => Rebind { filter: name(FILTER_BYTES_MAX), table: name(TOPIC_BYTES_MAX) },
 });
 
 /// The reply to opening or resetting a consumer.
@@ -70,6 +76,21 @@ pub struct ConsumerOpened {
     pub position: Offset,
     /// The stored number of attempts to handle the event at `position`.
     pub attempts: u32,
+    /// The consumer skips the retries that this replaces.
+    pub replay: Replay,
+}
+
+/// What the leader has stored of a consumer, besides its position.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConsumerBinding<'a> {
+    /// Empty: not known.
+    pub filter: Cow<'a, str>,
+    /// Empty: the consumer has no state.
+    pub table: Cow<'a, str>,
+    /// It has been opened at cluster version 10, by a program that receives retried dead letters. A service needs only that version.
+    pub takes_retries: bool,
+    /// One for each partition.
+    pub replays: Vec<Replay>,
 }
 
 /// Moves a consumer's position, together with its outputs. Without outputs, repeating it changes nothing.
@@ -179,7 +200,13 @@ wire_choice!(Waiting {
     4 => Since { age_ns },
 });
 
-wire_struct!(ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts });
+wire_struct!(Replay { first, next, earlier_first, earlier_end, earlier_next });
+
+wire_struct!(ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts, replay });
+
+wire_struct!(ConsumerBinding<'a> {
+    filter: name(FILTER_BYTES_MAX), table: name(TOPIC_BYTES_MAX), takes_retries, replays: list(PARTITIONS)
+});
 
 wire_choice!(AdvanceOutcome {
     1 => Done { first_offset },

@@ -25,8 +25,8 @@ mod work;
 
 pub use conditions::{Condition, Conditions, check_guarded};
 pub use consumers::{
-    Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerDetails, ConsumerOpened, ConsumerRow, Opening,
-    SEARCHED_BYTES_MAX, SEARCHED_MAX, Waiting,
+    Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerBinding, ConsumerDetails, ConsumerOpened,
+    ConsumerRow, Opening, SEARCHED_BYTES_MAX, SEARCHED_MAX, Waiting,
 };
 pub use hello::{
     CLIENT_MAGIC, CLIENT_NAME_BYTES_MAX, ClientHello, ClientHelloAccept, ClientHelloReply, MemberAddress,
@@ -264,6 +264,8 @@ wire_messages! {
             is_single: bool,
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
         },
+        /// Leader only. The reply is [`ServerMessage::Binding`].
+        GET_BINDING => GetBinding { request_id: u64, name: &'a str as name(PRODUCER_NAME_BYTES_MAX) },
         /// Reports what a program works on. Leader only. The reply is [`ServerMessage::Assignment`].
         WORK => Work(work: Work<'a>),
         /// Requests the programs that use a consumer. Leader only.
@@ -460,6 +462,8 @@ wire_messages! {
             /// The consumers, ordered by name.
             consumers: Vec<ConsumerDetails<'a>> as list(CONSUMERS_PAGE_MAX),
         },
+        /// The reply to `GetBinding`.
+        BINDING => Binding { request_id: u64, binding: Box<ConsumerBinding<'a>> },
         /// The reply to `Work`.
         ASSIGNMENT => Assignment(assignment: Assignment<'a>),
         /// The reply to `ListWorkers`.
@@ -537,7 +541,7 @@ impl<'a> ClientMessage<'a> {
                 let purposes: &[Purpose] = match opening {
                     Opening::Continue { .. } => &[Publisher],
                     Opening::Reset { .. } => &[Publisher, Control],
-                    Opening::Create { .. } => &[Control],
+                    Opening::Create { .. } | Opening::Rewind { .. } | Opening::Rebind { .. } => &[Control],
                 };
                 (purposes, Permission::UseConsumer(name))
             }
@@ -573,6 +577,7 @@ impl<'a> ClientMessage<'a> {
                 (&[Control], Permission::Read(topic))
             }
             // The node leaves out what the client may not read.
+            Self::GetBinding { name, .. } => (&[Control], Permission::UseConsumer(name)),
             Self::AskArchive { .. } | Self::ListIds { .. } => (&[Control], Permission::None),
             // A client may list from one of its own names on. The batcher leaves out the producers of other clients.
             Self::ListProducers { after, .. } if !after.is_empty() => {
@@ -613,6 +618,7 @@ impl<'a> ClientMessage<'a> {
             | Self::ReadTable { request_id, .. }
             | Self::FindWaiting { request_id, .. }
             | Self::ChangeIds { request_id, .. }
+            | Self::GetBinding { request_id, .. }
             | Self::ListIds { request_id }
             | Self::AskArchive { request_id, .. }
             | Self::ChangeArchive { request_id, .. }

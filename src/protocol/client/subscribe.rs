@@ -47,11 +47,7 @@ pub enum SubscribeMode<'a> {
     /// It fails at a missing event. The earliest event is the first one after all missing events.
     Complete,
     /// It passes missing events. For the earliest event, the node chooses which, and first replies with `stored`.
-    Stored {
-        passing: Passing,
-        /// A subscription for all topics passes deleted events of the tables of timers.
-        passes_timers: bool,
-    },
+    Stored { passing: Passing },
     /// It watches a table, and gets the events whose attribute `key` begins with `prefix`, as [`Events`]. Where the archive may lack
     /// erased events, the node reports them as deleted, also if the prefix is empty.
     Keys { prefix: &'a [u8] },
@@ -157,7 +153,7 @@ impl Field<'_> for SubscribeFrom {
 
 wire_choice!(SubscribeMode<'a> {
     1 => Complete,
-    2 => Stored { passing, passes_timers },
+    2 => Stored { passing },
     3 => Keys { prefix: bytes(KEY_BYTES_MAX) },
 });
 

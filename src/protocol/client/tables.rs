@@ -5,7 +5,6 @@
 
 use super::super::frame::{wire_enum, wire_struct};
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
-use crate::base::ids::Offset;
 use crate::base::limits::{KEY_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::entry::{DueClock, RowTime};
 
@@ -174,21 +173,18 @@ impl ListItem for TableSize {
 pub struct Owner {
     pub consumer: String,
     pub table: String,
-    /// An event after which no other producer has written the table. It is zero unless the read names the consumer and the table.
-    pub other_write: Offset,
 }
 
 impl ListItem for Owner {
     fn put(self, out: &mut Vec<u8>) {
-        Record { number: self.other_write.0, name: self.consumer.as_bytes(), data: self.table.as_bytes() }
-            .put(out);
+        // A client of release 0.5 reads the number as the last write of another producer. Such a write ends the epoch, so zero is right.
+        Record { number: 0, name: self.consumer.as_bytes(), data: self.table.as_bytes() }.put(out);
     }
 
     fn from_record(record: Record<'_>) -> Option<Self> {
         Some(Self {
             consumer: str::from_utf8(record.name).ok()?.to_owned(),
             table: str::from_utf8(record.data).ok()?.to_owned(),
-            other_write: Offset(record.number),
         })
     }
 }

@@ -68,8 +68,7 @@ fn passing() -> impl Strategy<Value = Passing> {
 fn subscribe_mode() -> impl Strategy<Value = SubscribeMode<'static>> {
     prop_oneof![
         Just(SubscribeMode::Complete),
-        (passing(), any::<bool>())
-            .prop_map(|(passing, passes_timers)| SubscribeMode::Stored { passing, passes_timers }),
+        passing().prop_map(|passing| SubscribeMode::Stored { passing }),
         vec(any::<u8>(), 0..3).prop_map(|prefix| SubscribeMode::Keys { prefix: prefix.leak() }),
     ]
 }
@@ -278,6 +277,7 @@ fn consumer_message() -> impl Strategy<Value = ServerMessage<'static>> {
             |(request_id, id, epoch, sequence, position, attempts)| {
                 ServerMessage::ConsumerOpened(ConsumerOpened {
                     request_id,
+                    replay: Default::default(),
                     producer_id: ProducerId(id),
                     epoch: Epoch(epoch),
                     next_sequence: Sequence(sequence),

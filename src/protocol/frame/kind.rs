@@ -139,6 +139,7 @@ kinds! {
     PUBLISH_TOGETHER = 0x7a, "publish_together";
     CHANGE_IDS = 0x7b, "change_ids";
     LIST_IDS = 0x7c, "list_ids";
+    GET_BINDING = 0x7d, "get_binding";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -179,6 +180,7 @@ kinds! {
     STARTS = 0xa8, "starts";
     INVITATION = 0xa9, "invitation";
     IDS = 0xaa, "ids";
+    BINDING = 0xab, "binding";
 }
 
 #[cfg(test)]
@@ -188,7 +190,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x32 | 0x40..=0x57 | 0x60..=0x7c | 0x80..=0xaa), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x32 | 0x40..=0x57 | 0x60..=0x7d | 0x80..=0xab), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

@@ -21,13 +21,14 @@ use thiserror::Error;
 
 pub use self::admit::Admit;
 pub use self::open::{OpenError, OpenPlan};
-pub use self::queries::{KnownProducer, StoredService, TABLES_NAME, join_filter};
+pub use self::queries::{KnownProducer, StoredService, TABLES_NAME};
 use super::clock_steps::ClockSteps;
+use super::consumer_state::ConsumerState;
 use super::groups::{Groups, ProducerRuns, last_positions, sum_terms};
 use super::ids::{IdTable, find_ids};
 use super::log_state::LogState;
 use super::overlay::{AppendedAt, Overlay, Pending};
-use super::producer_table::{BrokenRule, ConsumerState, InvalidEvent, OpenOutcome, ProducerTable};
+use super::producer_table::{BrokenRule, InvalidEvent, OpenOutcome, ProducerTable};
 use super::term_starts::TermStarts;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::entry::{AdvanceItem, EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer};

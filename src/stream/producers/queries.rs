@@ -13,23 +13,15 @@ use std::ops::Range;
 
 use super::Producers;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::base::limits::STORED_FILTER_BYTES_MAX;
 use crate::base::service::ServiceKind;
-use crate::entry::SumMark;
+use crate::entry::{Binding, SumMark};
 use crate::stream::ids::IdUsage;
 use crate::stream::log_state::TablesRow;
-use crate::stream::producer_table::{ConsumerState, DispensableCounts, SavedState};
+use crate::stream::producer_table::DispensableCounts;
+use crate::stream::{ConsumerState, SavedState};
 
 /// The name of the tables' state machine in reports. It is no producer, so a producer can have this name too.
 pub const TABLES_NAME: &str = "tables";
-
-/// The text that the cluster stores for a consumer: its filter, and in a second line the table with its state. A filter that is too
-/// long is left out.
-pub fn join_filter(filter: &str, table: &str) -> String {
-    let state = if table.is_empty() { String::new() } else { format!("\n{table}") };
-    let fits = filter.len() + state.len() <= STORED_FILTER_BYTES_MAX && !filter.contains('\n');
-    if fits { filter.to_owned() + &state } else { state }
-}
 
 /// A producer, as of the end of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -229,15 +221,37 @@ impl Producers {
         self.table.retrying().filter_map(|id| self.table.describe_consumer(id))
     }
 
-    /// The committed topic filter of a consumer: the first line of the text from [`join_filter`]. `None`: the filter isn't known.
-    pub fn filter_of(&self, id: ProducerId) -> Option<&str> {
-        self.table.get(id)?.filter.as_deref()?.split('\n').next().filter(|filter| !filter.is_empty())
+    /// The binding of a consumer, as of the end of the log.
+    pub fn binding_of(&self, id: ProducerId) -> Binding<&str> {
+        let binding = match self.overlay.get(id) {
+            Some(pending) => pending.binding.as_deref(),
+            None => self.table.get(id).and_then(|producer| producer.binding.as_deref()),
+        };
+        binding.map_or(Binding::NONE, Binding::borrowed)
     }
 
-    /// The name of the key-value table in which a consumer keeps its state.
+    /// The topic filter of a consumer, as of the end of the log. `None`: the filter isn't known.
+    pub fn filter_of(&self, id: ProducerId) -> Option<&str> {
+        Some(self.binding_of(id).filter).filter(|filter| !filter.is_empty())
+    }
+
+    /// The table in which a consumer keeps its state, as of the end of the log.
     pub fn state_of(&self, id: ProducerId) -> Option<&str> {
-        let (_filter, table) = self.table.get(id)?.filter.as_deref()?.split_once('\n')?;
-        Some(table)
+        Some(self.binding_of(id).table).filter(|table| !table.is_empty())
+    }
+
+    /// All consumers as of the end of the log, in no order.
+    pub fn all_consumers(&self) -> impl Iterator<Item = KnownProducer<'_>> {
+        let is_new = |id: &ProducerId| self.table.get(*id).is_none();
+        let created =
+            self.overlay.modified().map(|(id, _)| id).filter(is_new).filter_map(|id| self.describe(id));
+        self.consumers_after("").chain(created.filter(|known| known.consumer.is_some()))
+    }
+
+    /// Whether the next entry can have a protected binding.
+    pub fn protects_bindings(&self) -> bool {
+        const _: () = assert!(crate::entry::BINDINGS_SINCE == crate::entry::SUMS_SINCE);
+        self.tail().has_sums
     }
 
     /// The committed consumers that have a position, the one that is furthest behind first.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-use super::model::{End, Start};
+use super::model::{End, Start, Target};
 use crate::cluster::{LIMIT, TestCluster, run, spawn_program, tercet, unused_address, wait_for};
 use crate::driver::{self, Answer, Driver};
 
@@ -43,15 +43,6 @@ impl Door {
             _ => 1,
         }
     }
-
-    /// Rust, C and C++ only have a strict start at a time, and Kafka has none.
-    pub fn time_starts(self, time_ns: u64) -> Vec<Start> {
-        match self {
-            Self::Rust | Self::C | Self::Cpp => vec![Start::StrictTime(time_ns)],
-            Self::Kafka => vec![Start::Time(time_ns)],
-            _ => vec![Start::Time(time_ns), Start::Time(time_ns), Start::StrictTime(time_ns)],
-        }
-    }
 }
 
 #[derive(Debug)]
@@ -81,8 +72,7 @@ impl Received {
 pub struct Warnings {
     /// The number of those about events that were given up.
     pub given_up: usize,
-    /// Events from the start on may be missing.
-    pub is_start_deleted: bool,
+    pub others: usize,
     /// For the report of a failure.
     pub text: String,
 }
@@ -92,10 +82,10 @@ impl Warnings {
         // On a busy machine, the leader can answer late.
         let warnings =
             text.lines().filter(|line| line.contains("warning") && !line.contains("no leader within"));
-        // This one is about the events before the new start.
-        let warnings = warnings.filter(|line| !line.contains("skips any unread events"));
+        // This one is for users who want to copy a table.
+        let warnings = warnings.filter(|line| !line.contains("`tercet table export`"));
         let given_up = warnings.clone().filter(|line| line.contains(GIVEN_UP)).count();
-        Self { given_up, is_start_deleted: warnings.count() > 0, text: text.to_owned() }
+        Self { given_up, others: warnings.count() - given_up, text: text.to_owned() }
     }
 }
 
@@ -150,17 +140,10 @@ impl Library {
         let fields = [&[read.consumer.unwrap_or_default(), &start, &end], read.filter].concat();
         let opened = to_result(self.driver.call("reader", fields));
         let mut outcome = Outcome::default();
-        let mut flags = Vec::new();
-        let result = opened.and_then(|answer| {
-            flags = answer;
-            self.take_events(read, &mut outcome.events)
-        });
+        let result = opened.and_then(|_| self.take_events(read, &mut outcome.events));
         self.driver.ok("close_reader", [""; 0]);
         outcome.failure = result.err();
         outcome.warnings = self.take_warnings();
-        if let [is_start_deleted] = &flags[..] {
-            outcome.warnings.is_start_deleted = is_start_deleted == "1";
-        }
         outcome
     }
 
@@ -206,15 +189,14 @@ fn start_field(start: Start) -> String {
     match start {
         Start::Earliest => "earliest".to_owned(),
         Start::Offset(offset) => offset.to_string(),
-        Start::Time(time_ns) => format!("~{time_ns}"),
-        Start::StrictTime(time_ns) => format!("@{time_ns}"),
+        Start::Time(time_ns) => format!("@{time_ns}"),
     }
 }
 
 /// The start as the command and HTTP take it.
 fn start_text(start: Start) -> String {
     match start {
-        Start::Time(time_ns) | Start::StrictTime(time_ns) => time_text(time_ns),
+        Start::Time(time_ns) => time_text(time_ns),
         start => start_field(start),
     }
 }
@@ -317,16 +299,18 @@ impl<'a> Doors<'a> {
     }
 
     /// The outcome has no events.
-    pub fn reset(&mut self, door: Door, consumer: &str, to: Start) -> Outcome {
+    pub fn reset(&mut self, door: Door, consumer: &str, to: Target) -> Outcome {
+        let to = match to {
+            Target::Start(start) if door == Door::Command => start_text(start),
+            Target::Start(start) => start_field(start),
+            Target::Rewind => "earliest --force".to_owned(),
+            Target::Next => "next".to_owned(),
+        };
         if door == Door::Command {
-            return self.run(&format!(
-                "consumer reset {consumer} --timeout {}s --to {}",
-                LIMIT.as_secs(),
-                start_text(to)
-            ));
+            return self.run(&format!("consumer reset {consumer} --timeout {}s --to {to}", LIMIT.as_secs()));
         }
         let python = &mut self.libraries.python;
-        let failure = to_result(python.driver.call("reset", [consumer, &start_field(to)])).err();
+        let failure = to_result(python.driver.call("reset", [consumer, &to])).err();
         Outcome { events: Vec::new(), failure, warnings: python.take_warnings() }
     }
 
@@ -351,7 +335,6 @@ impl<'a> Doors<'a> {
 
     fn read_with_command(&self, read: &Read<'_>) -> Outcome {
         let mut words = vec![format!("subscribe --from {}", start_text(read.start))];
-        words.extend(matches!(read.start, Start::StrictTime(_)).then(|| "--strict".to_owned()));
         words.extend(read.consumer.map(|name| format!("--consumer {name}")));
         words.extend(read.filter.iter().map(|part| format!("--topic {part}")));
         words.push(match read.end {
@@ -364,7 +347,6 @@ impl<'a> Doors<'a> {
 
     fn read_with_http(&self, read: &Read<'_>) -> Outcome {
         let mut query = vec![format!("from={}", start_text(read.start))];
-        query.extend(matches!(read.start, Start::StrictTime(_)).then(|| "strict=true".to_owned()));
         query.extend(read.filter.iter().map(|part| format!("topic={part}")));
         query.extend(match read.end {
             End::OfLog => None,
@@ -379,8 +361,8 @@ impl<'a> Doors<'a> {
         let headers = response.headers();
         let texts = headers.get_all("Tercet-Warning").iter().map(|text| text.to_str().expect("ASCII"));
         let text = Vec::from_iter(texts).join("\n");
-        let is_start_deleted = headers.contains_key("Tercet-Deleted-Before");
-        let warnings = Warnings { given_up: text.matches(GIVEN_UP).count(), is_start_deleted, text };
+        let given_up = text.matches(GIVEN_UP).count();
+        let warnings = Warnings { given_up, others: text.lines().count() - given_up, text };
         let mut outcome = Outcome { warnings, ..Outcome::default() };
         let mut lines = BufReader::new(response.into_body().into_reader()).lines();
         outcome.failure = lines.find_map(|line| {
@@ -403,7 +385,7 @@ impl<'a> Doors<'a> {
         let start = match read.start {
             Start::Earliest => "beginning".to_owned(),
             Start::Offset(offset) => offset.to_string(),
-            Start::Time(time_ns) | Start::StrictTime(time_ns) => format!("s@{}", time_ns / 1_000_000),
+            Start::Time(time_ns) => format!("s@{}", time_ns / 1_000_000),
         };
         let mut kcat = Command::new("kcat");
         kcat.args([
@@ -441,7 +423,7 @@ impl<'a> Doors<'a> {
             let text = read_log(&self.kafka.log);
             let has_warned = text.contains(GIVEN_UP);
             if has_warned || !is_expected || started.elapsed() > LIMIT {
-                return Warnings { given_up: has_warned.into(), is_start_deleted: false, text };
+                return Warnings { given_up: has_warned.into(), others: 0, text };
             }
             std::thread::sleep(Duration::from_millis(20));
         }

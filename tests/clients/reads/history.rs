@@ -43,7 +43,8 @@ struct Writers {
 
 impl Writers {
     fn open(client: &Cluster, next_offset: u64) -> Self {
-        let witness = client.subscribe(StartAt::Offset(next_offset), "").expect("a node");
+        let witness =
+            client.subscribe_to(StartAt::Offset(next_offset), &[ALL, "tercet.later.*"]).expect("a node");
         Self { publisher: client.anonymous_publisher().expect("a leader"), witness }
     }
 }
@@ -283,7 +284,7 @@ impl History {
         driver.ok("reader", [&[&name, start_text, ""], &filter[..]].concat());
         driver.ok("flush_consumer", [""; 0]);
         driver.ok("close_reader", [""; 0]);
-        let opened = self.model.start(&Reader::new(filter, true), start);
+        let opened = self.model.start(&Reader::new(filter), start);
         self.stopped.push(StoppedConsumer { name, reader: opened.continue_at(opened.next) });
     }
 

@@ -153,7 +153,15 @@ pub enum Start {
     Earliest,
     Offset(u64),
     Time(u64),
-    StrictTime(u64),
+}
+
+/// The target of a reset.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target {
+    Start(Start),
+    /// `earliest`, with `--force`.
+    Rewind,
+    Next,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -199,38 +207,33 @@ enum Passing {
 #[derive(Clone)]
 pub struct Reader {
     pub filter: Vec<&'static str>,
-    pub is_consumer: bool,
     /// It has read or skipped all events before this offset.
     pub next: u64,
     passing: Passing,
     /// The node can't rule out that its start is missing.
     pub may_be_refused: bool,
     pub given_up_warning: Need,
-    pub deletion_warning: Need,
 }
 
 impl Reader {
     /// A reader at the first offset, which passes nothing.
-    pub const fn new(filter: Vec<&'static str>, is_consumer: bool) -> Self {
+    pub const fn new(filter: Vec<&'static str>) -> Self {
         Self {
             filter,
-            is_consumer,
             next: 1,
             passing: Passing::Nothing,
             may_be_refused: false,
             given_up_warning: Need::Never,
-            deletion_warning: Need::Maybe,
         }
     }
 
     /// The same reader at a later offset. It doesn't repeat the warnings of its start.
     pub fn continue_at(&self, next: u64) -> Self {
-        Self { next, passing: self.passing.clone(), ..Self::new(self.filter.clone(), self.is_consumer) }
+        Self { next, passing: self.passing.clone(), ..Self::new(self.filter.clone()) }
     }
 
     pub fn wants(&self, event: &Event) -> bool {
-        let is_hidden =
-            self.is_consumer && event.topic.starts_with("tercet.later.") || event.fate == Fate::Skipped;
+        let is_hidden = event.topic.starts_with("tercet.") || event.fate == Fate::Skipped;
         event.offset >= self.next && !is_hidden && self.filter.iter().any(|part| selects(part, &event.topic))
     }
 }
@@ -268,88 +271,69 @@ impl Model {
         self.events.iter().any(|it| reader.wants(it) && it.is_missing() && it.fate == fate)
     }
 
-    /// A reader that gets all stored events from this offset on. A reader of all topics gets only those after the last gap.
+    /// A reader that gets all stored events from this offset on.
     fn start_passing(&self, reader: &Reader, next: u64) -> Reader {
         let mut reader = reader.continue_at(next);
         let may_be_given_up = self.lost.iter().any(|span| span.end > next);
-        if reader.filter == [ALL] {
-            reader.next = next.max(self.certain_from(&reader.filter));
-            reader.passing = Passing::Nothing;
-        } else {
-            reader.passing = Passing::MissingIn(Rc::new(self.clone()));
-        }
+        reader.passing = Passing::MissingIn(Rc::new(self.clone()));
         reader.given_up_warning = Need::new(self.lacks(&reader, Fate::GivenUp), may_be_given_up);
         reader
     }
 
     pub fn start(&self, reader: &Reader, start: Start) -> Reader {
-        let strict = |next| Reader { next, ..Reader::new(reader.filter.clone(), reader.is_consumer) };
-        let time_ns = match start {
-            Start::Earliest => return self.start_passing(reader, 1),
-            Start::Offset(offset) => return strict(offset),
-            Start::Time(time_ns) | Start::StrictTime(time_ns) => time_ns,
-        };
-        let exact = strict(self.offset_at(time_ns));
-        // Only an earlier event shows the node that no missing one is of that time.
-        let earlier = self.events.iter().rfind(|it| it.offset < exact.next && it.is_stored());
-        let searched_from = earlier.map_or(1, |it| it.offset);
-        let is_uncertain = searched_from < self.certain_from(&exact.filter);
-        if start == Start::StrictTime(time_ns) {
-            return Reader { may_be_refused: is_uncertain, ..exact };
+        let strict = |next| Reader { next, ..Reader::new(reader.filter.clone()) };
+        match start {
+            Start::Earliest => self.start_passing(reader, 1),
+            Start::Offset(offset) => strict(offset),
+            Start::Time(time_ns) => {
+                let exact = strict(self.offset_at(time_ns));
+                // Only an earlier event shows the node that no missing one is of that time.
+                let earlier = self.events.iter().rfind(|it| it.offset < exact.next && it.is_stored());
+                let may_be_refused = earlier.map_or(1, |it| it.offset) < self.certain_from(&exact.filter);
+                Reader { may_be_refused, ..exact }
+            }
         }
-        let is_incomplete = self.lacks(&exact, Fate::Deleted) || self.lacks(&exact, Fate::GivenUp);
-        let mut reader = self.start_passing(reader, exact.next);
-        reader.deletion_warning = Need::new(is_incomplete, is_uncertain);
-        reader.given_up_warning = Need::new(false, is_uncertain && !self.lost.is_empty());
-        reader
     }
 
-    /// Kafka has no warnings for clients, so the gateway logs each topic whose losses it passes.
+    /// Kafka has no errors for a start at a time, and no warnings for clients. So the gateway logs each topic whose losses it passes.
     pub fn start_in_kafka(&self, reader: &Reader, start: Start) -> Reader {
-        let mut reader = self.start(reader, start);
-        if matches!(start, Start::Offset(_)) {
-            reader.passing = Passing::GivenUp;
-        }
+        let mut reader = match start {
+            Start::Earliest => self.start_passing(reader, 1),
+            Start::Offset(_) => Reader { passing: Passing::GivenUp, ..self.start(reader, start) },
+            Start::Time(time_ns) => self.start_passing(reader, self.offset_at(time_ns)),
+        };
         let passes_loss = !matches!(start, Start::Time(_)) && self.lacks(&reader, Fate::GivenUp);
         reader.given_up_warning = Need::new(passes_loss, !self.lost.is_empty());
-        reader.deletion_warning = Need::Maybe;
         reader
     }
 
-    /// `has_gone_back` only decides where the node can't know whether the consumer lacks events.
-    pub fn reset(&self, consumer: &Reader, to: Start, has_gone_back: bool) -> Reader {
+    /// Whether a reset to `earliest` asks the operator to choose between `next` and a rewind.
+    pub fn needs_choice(&self, consumer: &Reader) -> Need {
+        let first = self.start_passing(consumer, 1);
+        let repeats =
+            self.events.iter().any(|it| it.offset < consumer.next && it.is_stored() && first.wants(it));
+        let is_stopped = self.read(consumer, End::OfLog).must_fail;
+        Need::new(is_stopped && repeats, consumer.next < self.certain_from(&consumer.filter))
+    }
+
+    pub fn reset(&self, consumer: &Reader, to: Target) -> Reader {
         match to {
-            Start::Earliest => {
-                let is_stopped = self.lacks(consumer, Fate::Deleted) || self.lacks(consumer, Fate::GivenUp);
-                let certain_from = self.certain_from(&consumer.filter);
-                // An earlier reset can have moved it there, and the same command again must repeat nothing.
-                let has_just_passed =
-                    consumer.next == certain_from && !matches!(consumer.passing, Passing::Nothing);
-                let may_be_stopped = consumer.next < certain_from || has_just_passed;
-                let continues = is_stopped || (may_be_stopped && !has_gone_back);
-                let mut reader = self.start_passing(consumer, if continues { consumer.next } else { 1 });
-                // If no earlier event is stored, it has started again at the same offset.
-                if has_just_passed && continues && !self.lost.is_empty() {
-                    reader.given_up_warning = Need::Maybe;
-                }
-                reader
+            Target::Start(Start::Earliest) | Target::Rewind => self.start_passing(consumer, 1),
+            Target::Next => {
+                Reader { given_up_warning: Need::Never, ..self.start_passing(consumer, consumer.next) }
             }
-            Start::Offset(offset) => {
+            Target::Start(start @ Start::Offset(offset)) => {
                 let next_loss = (offset..self.log_start).find(|it| self.is_lost(*it));
                 let passing = Passing::DeletedBefore(next_loss.unwrap_or(self.log_start));
-                let mut reader = Reader { passing, ..self.start(consumer, to) };
+                let mut reader = Reader { passing, ..self.start(consumer, start) };
                 let earliest = self.start_passing(consumer, 1);
                 let is_too_early =
                     !self.events.iter().any(|it| it.offset <= offset && it.is_stored() && earliest.wants(it));
                 reader.may_be_refused =
                     self.is_lost(offset) || (is_too_early && !self.is_covered(&reader.filter, offset));
-                reader.may_be_refused |= offset < earliest.next;
-                let is_uncertain = offset < self.certain_from(&reader.filter);
-                reader.deletion_warning = Need::new(self.lacks(&reader, Fate::Deleted), is_uncertain);
-                reader.given_up_warning = Need::new(false, is_uncertain);
                 reader
             }
-            Start::Time(_) | Start::StrictTime(_) => self.start(consumer, to),
+            Target::Start(start @ Start::Time(_)) => self.start(consumer, start),
         }
     }
 }

@@ -7,7 +7,7 @@ use tercet::Cluster;
 use super::choices::Choices;
 use super::doors::{Door, Doors, Failure, Outcome, Read, Warnings};
 use super::history::StoppedConsumer;
-use super::model::{End, Fate, Model, Need, Reader, Start};
+use super::model::{End, Fate, Model, Need, Reader, Start, Target};
 
 /// What a run has tried.
 #[derive(Default, Debug)]
@@ -70,10 +70,7 @@ impl Trial<'_> {
         match self.choices.between(0..3) {
             0 => Start::Earliest,
             1 => Start::Offset(self.pick_offset(&reader)),
-            _ => {
-                let time_ns = self.pick_time(door, &reader);
-                self.choices.pick(&door.time_starts(time_ns))
-            }
+            _ => Start::Time(self.pick_time(door, &reader)),
         }
     }
 
@@ -83,7 +80,7 @@ impl Trial<'_> {
             true => vec![self.choices.filter_part(&self.model, |part| !part.contains('*'))],
             false => self.choices.filter(&self.model),
         };
-        let reader = Reader::new(filter, false);
+        let reader = Reader::new(filter);
         let start = self.pick_start(door, &reader);
         let reader = if is_kafka {
             self.model.start_in_kafka(&reader, start)
@@ -106,7 +103,7 @@ impl Trial<'_> {
             vec![self.choices.filter_part(&self.model, |part| door != Door::Kafka || !part.contains('*'))];
         let read = Read { door, consumer: None, filter: &filter, start, end: End::OfLog };
         if door == Door::Kafka {
-            let _ = self.read(&read, &self.model.start_in_kafka(&Reader::new(filter.clone(), false), start));
+            let _ = self.read(&read, &self.model.start_in_kafka(&Reader::new(filter.clone()), start));
             return;
         }
         self.counts.lost_starts += 1;
@@ -161,24 +158,16 @@ impl Trial<'_> {
         got: &Warnings,
     ) -> Result<(), Disagreement> {
         self.counts.given_up_warnings += got.given_up;
-        let Reader { given_up_warning, deletion_warning, .. } = reader;
-        if got.given_up <= 1
-            && given_up_warning.allows(got.given_up == 1)
-            && deletion_warning.allows(got.is_start_deleted)
-        {
+        let need = reader.given_up_warning;
+        if got.given_up <= 1 && need.allows(got.given_up == 1) && got.others == 0 {
             return Ok(());
         }
-        let problem = format!(
-            "warning of losses: {given_up_warning:?}, of deletion: {deletion_warning:?}; got {} and {}: {}",
-            got.given_up,
-            got.is_start_deleted,
-            got.text.trim_end()
-        );
+        let problem = format!("warning of losses: {need:?}; got: {}", got.text.trim_end());
         Err(self.disagree(action, &problem))
     }
 
     pub fn try_new_consumer(&mut self, name: &str, door: Door) {
-        let reader = Reader::new(self.choices.filter(&self.model), true);
+        let reader = Reader::new(self.choices.filter(&self.model));
         let start = self.pick_start(door, &reader);
         let reader = self.model.start(&reader, start);
         let has_events = self.model.events.iter().any(|it| reader.wants(it));
@@ -199,18 +188,15 @@ impl Trial<'_> {
             reader = self.resume(name, &reader, false)?;
         }
         let door = self.choices.pick(&Door::OF_RESETS);
-        let any_start = match self.pick_start(door, &reader) {
-            Start::StrictTime(time_ns) => Start::Time(time_ns),
-            start => start,
-        };
+        let any_start = self.pick_start(door, &reader);
         let offset = self.pick_offset(&reader.continue_at(1));
         for to in [any_start, Start::Offset(offset)] {
-            reader = self.reset(name, door, to, &reader)?;
+            reader = self.reset(name, door, Target::Start(to), &reader)?;
             let may_pause = self.choices.is_one_in(3);
             reader = self.resume(name, &reader, may_pause)?;
         }
         if self.model.read(&reader, End::OfLog).must_fail {
-            reader = self.reset(name, door, Start::Earliest, &reader)?;
+            reader = self.reset(name, door, Target::Next, &reader)?;
         }
         self.resume(name, &reader, false).map(drop)
     }
@@ -273,13 +259,23 @@ impl Trial<'_> {
         Ok(reader.continue_at(position))
     }
 
-    fn reset(&mut self, name: &str, door: Door, to: Start, before: &Reader) -> Result<Reader, Disagreement> {
+    fn reset(&mut self, name: &str, door: Door, to: Target, before: &Reader) -> Result<Reader, Disagreement> {
         let action = format!("{door:?} resets {name} of {:?} from {} to {to:?}", before.filter, before.next);
         let find_position = |client: &Cluster| client.consumer_status(name).expect("a consumer").position;
         let outcome = self.doors.reset(door, name, to);
         self.counts.resets += 1;
         let position = find_position(&self.client);
-        let reader = self.model.reset(before, to, position < Some(before.next));
+        let reader = self.model.reset(before, to);
+        if to == Target::Start(Start::Earliest) {
+            let needs_choice = outcome.failure.as_ref().is_some_and(|it| it.text().contains("--to next"));
+            if !self.model.needs_choice(before).allows(needs_choice) {
+                return Err(self.disagree(&action, &format!("the outcome is {:?}", outcome.failure)));
+            }
+            if needs_choice && position == Some(before.next) {
+                let choice = self.choices.pick(&[Target::Next, Target::Rewind]);
+                return self.reset(name, Door::Command, choice, before);
+            }
+        }
         match &outcome.failure {
             None => {}
             Some(Failure::Missing(_)) if reader.may_be_refused && position == Some(before.next) => {

@@ -425,18 +425,21 @@ fn retry_leaves_out_erased_letters() {
     }
     payer.flush().unwrap();
     tercet(&cluster, "topic erase payer.dead-letter --key bob --yes").expect_code(0);
-    tercet(&cluster, "consumer retry payer").expect_code(0).expect_line("1 dead letter that is erased");
-    let retried = tercet(&cluster, "subscribe --topic orders.* --from 7 --until-end").expect_code(0);
+    drop(payer);
+    tercet(&cluster, "consumer retry payer")
+        .expect_code(0)
+        .expect_line("1 dead letter whose event is erased");
+    let retried = tercet(&cluster, "subscribe --consumer payer --until-end").expect_code(0);
     assert_eq!(retried.text(), "order of ada\norder of cyd\n");
     let shown = tercet(&cluster, "topic erase orders.new --offset 5").expect_code(2).stderr;
-    assert!(shown.contains("Check them, because they stay until you erase them: offsets 11\n"), "{shown}");
-    let shown = tercet(&cluster, "topic erase orders.new --offset 11").expect_code(2).stderr;
+    assert!(shown.contains("Check them, because they stay until you erase them: offsets 13\n"), "{shown}");
+    let shown = tercet(&cluster, "topic erase orders.new --offset 13").expect_code(2).stderr;
     assert!(shown.contains("until you erase them there: offsets 9\n"), "{shown}");
     let find_copies = |offset: u64| {
         let erase = format!("topic erase orders.new --offset {offset} --yes --json");
         tercet(&cluster, &erase).expect_code(0).json()["retried_offsets"].take()
     };
-    assert_eq!([10, 5, 5].map(find_copies), [json!([1]), json!([11]), json!([11])]);
+    assert_eq!([11, 5, 5].map(find_copies), [json!([1]), json!([13]), json!([13])]);
 }
 
 #[test]
@@ -474,7 +477,7 @@ fn erasure_of_a_retried_copy_names_the_letters_of_other_consumers() {
         reject_as(&client(&cluster), consumer, "orders.*", 1);
     }
     tercet(&cluster, "consumer retry payer").expect_code(0);
-    let erased = tercet(&cluster, "topic erase orders.new --offset 5 --yes --json").expect_code(0);
+    let erased = tercet(&cluster, "topic erase orders.new --offset 6 --yes --json").expect_code(0);
     assert_eq!(erased.json()["dead_letters"][0], json!({ "topic": "mailer.dead-letter", "offsets": [4] }));
 }
 
@@ -510,7 +513,7 @@ fn erasure_names_copies_that_have_lost_a_long_key() {
     let erased = tercet(&cluster, &format!("topic erase pay --key {key} --yes --json")).expect_code(0).json();
     assert_eq!(
         [&erased["dead_letters"][0]["offsets"], &erased["retried_offsets"]],
-        [&json!([3]), &json!([5])]
+        [&json!([3]), &json!([6])]
     );
 }
 
@@ -520,17 +523,9 @@ fn erasure_names_the_dead_letter_of_a_retried_copy() {
     client(&cluster).anonymous_publisher().unwrap().publish(Event::new("pay", "secret")).unwrap();
     super::consumers::reject(&client(&cluster), "pay", 1);
     tercet(&cluster, "consumer retry scores").expect_code(0);
-    let mut other = client(&cluster).consumer("other", StartAt::Offset(3), "pay").unwrap();
-    other.begin(LIMIT).unwrap().unwrap();
-    other.fail(tercet::Reject::new("no money")).and_then(|()| other.flush()).unwrap();
-    for target in ["pay --offset 1", "scores.dead-letter --offset 2"] {
-        let erased = tercet(&cluster, &format!("topic erase {target} --yes --json")).expect_code(0).json();
-        assert_eq!(
-            erased["dead_letters"][0],
-            json!({ "topic": "other.dead-letter", "offsets": [4] }),
-            "{target}"
-        );
-    }
+    super::consumers::reject(&client(&cluster), "pay", 1);
+    let erased = tercet(&cluster, "topic erase pay --offset 1 --yes --json").expect_code(0).json();
+    assert_eq!(erased["dead_letters"][0], json!({ "topic": "scores.dead-letter", "offsets": [2, 6] }));
 }
 
 #[test]
@@ -579,7 +574,7 @@ fn erasure_names_the_row_of_a_timer_whose_delete_is_erased() {
 }
 
 #[test]
-fn retry_warns_of_an_erased_event() {
+fn retry_leaves_out_an_erased_event() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada"]);
     let mut payer = client(&cluster).consumer("payer", StartAt::Earliest, "orders.*").unwrap();
@@ -587,7 +582,7 @@ fn retry_warns_of_an_erased_event() {
     payer.fail(tercet::Reject::new("no money")).and_then(|()| payer.flush()).unwrap();
     tercet(&cluster, "topic erase orders.new --key ada --yes").expect_code(0);
     let retried = tercet(&cluster, "consumer retry payer").expect_code(0);
-    retried.expect_line("publishes 1 erased event again, the first one from offset 1 of 'orders.new'");
+    assert!(retried.expect_line("left out 1 dead letter").text().contains(" 0 published again now"));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use tercet::{Cluster, Event};
 
 use super::archive::keep_briefly;
 use super::archive_upgrades::start_old_data;
-use super::consumers::reject;
+use super::consumers::{create_scores, list_retried, reject};
 use crate::certificates::Authority;
 use crate::cluster::{
     CommandOutput, LIMIT, TERCET, TestCluster, copy_dir, run, spawn_program, use_certificate, wait_for,
@@ -117,18 +117,16 @@ fn erased_retry_is_not_repeated() {
         use_certificate(Some(admin.clone()));
         retried
     };
-    let result = |now, before| json!({ "name": "scores", "published": now, "published_before": before });
+    let result = |now, before| json!({ "name": "scores", "published": now, "published_before": before, "replayed": 0 });
     assert_eq!(retry(" --offset 5"), result(1, 0));
     tercet(&cluster, "topic erase pay --key bob --yes").expect_code(0);
     wait_archived(&client);
 
-    assert_eq!(retry(" --offset 5"), result(0, 1));
-    assert_eq!(retry(""), result(2, 1));
-    assert_eq!(retry(""), result(0, 3));
-    assert_eq!(read(&cluster, "pay"), "ada\ncyd\nada\ncyd\n");
-    let producers = client.producers().unwrap();
-    let record = producers.iter().filter(|producer| producer.name.starts_with("scores/retry/"));
-    assert_eq!(record.count(), 2, "{producers:?}");
+    for (now, before) in [(2, 0), (0, 2)] {
+        let retried = retry("");
+        assert_eq!([&retried["published"], &retried["published_before"]], [now, before]);
+    }
+    assert_eq!(list_retried(&cluster, "body"), json!(["ada", "cyd"]));
 
     // The clerk gets the rules without their erasures.
     publish(&client, "pay", &["dan", "eve"]);
@@ -137,8 +135,8 @@ fn erased_retry_is_not_repeated() {
     tercet(&cluster, "topic erase scores.dead-letter --key dan --yes").expect_code(0);
     tercet(&cluster, "topic erase pay --key eve --yes").expect_code(0);
     let retried = retry("");
-    assert_eq!(retried["published"], 3);
-    assert!(retried["warnings"].to_string().contains("1 erased event again"), "{retried}");
+    assert_eq!(retried["published"], 2);
+    assert!(retried["warnings"].to_string().contains("whose events are erased"), "{retried}");
     assert!(!cluster.nodes[0].stderr().contains("refused"), "{}", cluster.nodes[0].stderr());
     for (certificate, is_partial) in [(&clerk, true), (&admin, false)] {
         use_certificate(Some(certificate.clone()));
@@ -160,53 +158,25 @@ fn unrecorded_retry_that_was_erased_is_doubtful() {
         let attributes = [("tercet.dead_letter", letter.as_bytes()), ("key", key.as_bytes())];
         old.publish(Event::new("pay", key).with_attributes(&attributes)).unwrap();
     }
-    tercet(&cluster, "topic erase pay --key bob --yes").expect_code(0);
+    tercet(&cluster, "topic erase pay --offset 6 --yes").expect_code(0);
     wait_archived(&client);
 
     for _ in 0..2 {
-        let retried = tercet(&cluster, "consumer retry scores").expect_code(0);
+        let retried = tercet(&cluster, "consumer retry scores").expect_code(1);
         assert_eq!(retried.text(), "dead letters of consumer 'scores': 0 published again now, 1 before\n");
-        retried.expect_line("1 dead letter from offset 4 on may have been published before");
+        retried.expect_line("1 dead letter from offset 4 on, which an earlier release may have published");
     }
     let single = tercet(&cluster, "consumer retry scores --offset 4 --json").expect_code(0);
     assert_eq!(single.json()["published"], 1);
-    assert!(single.json()["warnings"][0].as_str().unwrap().contains("may have been published before"));
     assert_eq!(tercet(&cluster, "consumer retry scores").expect_code(0).stderr, "");
-    assert_eq!(read(&cluster, "pay"), "ada\nada\nbob\n");
-}
-
-#[test]
-fn second_letter_is_doubtful_after_the_first_is_erased() {
-    let cluster = TestCluster::start_with(1, keep_briefly);
-    let client = client(&cluster);
-    tercet(&cluster, "topic keep * --forever").expect_code(0);
-    let mut publisher = client.publisher("scores*1").unwrap();
-    let mut add_letter = |event: u64| {
-        let event = event.to_string();
-        let attributes =
-            [("tercet.topic", &b"pay"[..]), ("tercet.offset", event.as_bytes()), ("tercet.position", b"3")];
-        publisher.publish(Event::new("scores.dead-letter", &event).with_attributes(&attributes)).unwrap();
-    };
-    publish(&client, "pay", &["1", "2"]);
-    add_letter(1);
-    assert_eq!(tercet(&cluster, "consumer retry scores --json").expect_code(0).json()["published"], 1);
-    tercet(&cluster, "topic erase scores.dead-letter --all --yes").expect_code(0);
-    wait_archived(&client);
-
-    // The consumer was reset, and gives up the first event again.
-    add_letter(1);
-    add_letter(2);
-    for _ in 0..2 {
-        let retried = tercet(&cluster, "consumer retry scores").expect_code(0);
-        retried.expect_line("1 dead letter from offset 5 on may have been published before");
-    }
-    assert_eq!(read(&cluster, "pay"), "1\n2\n1\n2\n", "each original has one copy");
+    assert_eq!(list_retried(&cluster, "body"), json!(["ada", "bob"]));
 }
 
 #[test]
 fn retry_passes_a_loss_between_its_letters() {
     let mut cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep * --forever").expect_code(0);
+    create_scores(&cluster);
     for key in ["ada", "lost-order", "cyd"] {
         let attributes = [("tercet.topic", &b"pay"[..])];
         let letter = Event::new("scores.dead-letter", key).with_attributes(&attributes);
@@ -224,7 +194,7 @@ fn retry_passes_a_loss_between_its_letters() {
     let retried = tercet(&cluster, "consumer retry scores --json").expect_code(0).json();
     assert_eq!(retried["published"], 2);
     assert!(retried["warnings"].to_string().contains("were given up"), "{retried}");
-    assert_eq!(read(&cluster, "pay"), "ada\ncyd\n");
+    assert_eq!(list_retried(&cluster, "body"), json!(["ada", "cyd"]));
 }
 
 #[test]

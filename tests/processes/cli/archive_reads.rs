@@ -60,9 +60,9 @@ fn old_time_window_has_its_end() {
     let [from, until] = [from, until].map(|time| time.duration_since(SystemTime::UNIX_EPOCH).unwrap());
     let to_text = |time: Duration| format!("@{}.{:09}", time.as_secs(), time.subsec_nanos());
     let window = format!("subscribe --json {MIXED} --from {} --until-time {}", to_text(from), to_text(until));
-    let mixed = tercet(&cluster, &window).expect_code(0).expect_line("except those that are kept");
-    assert_eq!(list_orders(&mixed), orders);
-    tercet(&cluster, &format!("{window} --strict")).expect_code(1);
+    tercet(&cluster, &window).expect_code(1).expect_line("retention has deleted events since");
+    let kept = tercet(&cluster, &window.replace(" --topic prices", "")).expect_code(0);
+    assert_eq!(list_orders(&kept), orders);
 }
 
 #[test]
@@ -72,15 +72,18 @@ fn mixed_reader_gets_all_stored_events() {
     tercet(&cluster, &format!("subscribe --consumer stopped {MIXED} --count 1")).expect_code(0);
     orders.extend(archive_orders(&cluster, &["bob", "cyd"]));
 
-    let all = read(&cluster, MIXED).expect_code(0);
-    assert_eq!((list_orders(&all), &*all.stderr), (orders.clone(), ""));
-    read(&cluster, "").expect_code(0).expect_line("name the topics");
+    for filter in [MIXED, "--topic *", "--consumer all"] {
+        let all = read(&cluster, filter).expect_code(0);
+        assert_eq!((list_orders(&all), &*all.stderr), (orders.clone(), ""), "{filter}");
+    }
     read(&cluster, &format!("{MIXED} --from 1")).expect_code(1);
 
     // A new consumer passes the deleted prices also after its own restart, and after that of the node.
     let first =
         tercet(&cluster, &format!("subscribe --json --consumer new {MIXED} --count 1")).expect_code(0);
     assert_eq!(list_orders(&first), orders[..1]);
+    reset(&cluster, "new", "earliest").expect_code(0);
+    tercet(&cluster, &format!("subscribe --json --consumer new {MIXED} --count 1")).expect_code(0);
     let mut cluster = cluster;
     cluster.kill_and_restart();
     assert_eq!(client(&cluster).consumer_status("new").unwrap().deleted_unread, 0);
@@ -91,13 +94,13 @@ fn mixed_reader_gets_all_stored_events() {
     assert_eq!(divided, orders);
 
     let stopped = format!("--consumer stopped {MIXED}");
-    read(&cluster, &stopped).expect_code(1).expect_line("--to earliest");
-    assert!(reset(&cluster, "stopped", "earliest").stderr.contains("To repeat all stored events instead"));
+    read(&cluster, &stopped).expect_code(1).expect_line("--to next");
+    reset(&cluster, "stopped", "earliest").expect_code(1).expect_line("--to next").expect_line("--force");
     let positions =
-        [0; 2].map(|_| reset(&cluster, "stopped", "earliest").expect_code(0).json()["position"].clone());
+        [0; 2].map(|_| reset(&cluster, "stopped", "next").expect_code(0).json()["position"].clone());
     assert_eq!(positions, [orders[0].0 + 1; 2], "the same command again repeats nothing either");
     assert_eq!(list_orders(&read(&cluster, &stopped).expect_code(0)), orders[1..]);
-    reset(&cluster, "stopped", &orders[2].0.to_string()).expect_code(0).expect_line("passes the events");
+    reset(&cluster, "stopped", &orders[2].0.to_string()).expect_code(0);
     assert_eq!(list_orders(&read(&cluster, &stopped).expect_code(0)), orders[2..]);
 }
 
@@ -110,7 +113,7 @@ fn consumer_stops_at_events_deleted_after_its_start() {
     tercet(&cluster, &format!("subscribe {consumer} --count 1")).expect_code(0);
     tercet(&cluster, "topic keep prices --stop --yes").expect_code(0);
     assert!(client(&cluster).consumer_status("late").unwrap().deleted_unread > 0);
-    assert_eq!(read(&cluster, &consumer).expect_code(1).expect_line("--to earliest").text(), "");
+    assert_eq!(read(&cluster, &consumer).expect_code(1).expect_line("--to next").text(), "");
 }
 
 #[test]
@@ -173,7 +176,7 @@ fn one_start_wins_for_all_partitions() {
     archive_orders(&cluster, &["bob"]);
     // The first two filters have missing events to pass.
     let cases: [(&str, &[&str], ReadFrom); 4] = [
-        ("a", &["orders.*", "prices"], ReadFrom::Time(between)),
+        ("a", &["*"], ReadFrom::At(StartAt::Latest)),
         ("b", &["orders.*", "prices"], ReadFrom::At(StartAt::Latest)),
         ("c", &["orders.*"], ReadFrom::Time(between)),
         ("d", &["orders.*"], ReadFrom::At(StartAt::Latest)),
@@ -271,8 +274,10 @@ fn reset_moves_only_the_stopped_partitions() {
     tercet(&cluster, "topic keep orders.* --stop --yes").expect_code(0);
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
     archive_orders(&cluster, &["bob"]);
-    reset(&cluster, "shared*7", "latest").expect_code(0);
-    reset(&cluster, "shared", "earliest").expect_code(0).expect_line("continues with its next stored event");
+    let end = reset(&cluster, "shared*7", "latest").expect_code(0).json()["position"].as_u64();
+    reset(&cluster, "shared", "next").expect_code(0);
+    let position_of = |name| client(&cluster).consumer_status(name).unwrap().position;
+    assert_eq!([position_of("shared*3"), position_of("shared*7")], [Some(3), end]);
 }
 
 #[test]
@@ -293,9 +298,10 @@ fn reset_without_an_archive_leaves_the_other_partitions() {
     for (name, _) in consumers {
         let partition = format!("{name}*7");
         reset(&cluster, &partition, "latest").expect_code(0);
-        reset(&cluster, name, "earliest").expect_code(0).expect_line("continues with its next stored event");
+        reset(&cluster, name, "next").expect_code(0);
         assert_eq!(client(&cluster).consumer_status(&partition).unwrap().position, Some(end), "{name}");
-        reset(&cluster, name, "earliest").expect_code(0).expect_line("repeats each stored event");
+        reset(&cluster, name, "earliest").expect_code(0);
+        assert!(client(&cluster).consumer_status(&partition).unwrap().position < Some(end), "{name}");
     }
 }
 
@@ -334,7 +340,7 @@ fn readers_continue_between_losses() {
     reset(&cluster, "mailer", &orders[2].0.to_string()).expect_code(0);
     assert_eq!(list_orders(&read(&cluster, mailer).expect_code(1)), orders[2..3]);
     for _ in 0..2 {
-        reset(&cluster, "mailer", "earliest").expect_code(0);
+        reset(&cluster, "mailer", "next").expect_code(0);
     }
     assert_eq!(list_orders(&read(&cluster, mailer).expect_code(0)), orders[4..]);
 
@@ -352,11 +358,7 @@ fn readers_of_all_topics_report_a_first_loss() {
     give_up(&mut cluster, &["first-key"]);
     let all = read(&cluster, "--consumer all").expect_code(0).expect_line("were given up");
     assert!(list_orders(&all).contains(&orders[1]));
-    let warnings = reset(&cluster, "all", "earliest").expect_code(0).stderr;
-    assert!(
-        warnings.contains("were given up") && warnings.contains("repeats each stored event"),
-        "{warnings}"
-    );
+    reset(&cluster, "all", "earliest").expect_code(0).expect_line("were given up");
 }
 
 #[test]
@@ -529,34 +531,6 @@ pub fn format_now() -> String {
 }
 
 #[test]
-fn event_from_the_future_ends_no_time_window() {
-    let mut cluster = TestCluster::start_with(1, keep_briefly);
-    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
-    archive_with_wrong_clock(&mut cluster, "+400d");
-    archive_orders(&cluster, &["eve"]);
-    let from = format_now();
-    archive_orders(&cluster, &["ada"]);
-    let until = format_now();
-    archive_orders(&cluster, &["bob"]);
-    let read = |start: &str| {
-        tercet(&cluster, &format!("subscribe --topic orders.* --from {start} --until-time {until}"))
-    };
-    assert_eq!(read(&from).expect_code(0).text(), "order of ada\n");
-    assert_eq!(read("earliest").expect_code(0).text(), "order of wrong\norder of eve\norder of ada\n");
-}
-
-#[test]
-fn event_from_the_past_hides_no_archive() {
-    let mut cluster = TestCluster::start_with(1, keep_briefly);
-    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
-    let from = format_now();
-    archive_orders(&cluster, &["ada"]);
-    archive_with_wrong_clock(&mut cluster, "-1d");
-    let read = tercet(&cluster, &format!("subscribe --topic orders.* --from {from} --until-end --strict"));
-    assert_eq!(read.expect_code(0).text(), "order of ada\norder of wrong\n");
-}
-
-#[test]
 fn event_from_the_past_in_the_log_hides_no_archive() {
     crate::needs::require(&["faketime"]);
     let mut cluster = TestCluster::start_with(1, keep_briefly);
@@ -569,11 +543,11 @@ fn event_from_the_past_in_the_log_hides_no_archive() {
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
     let read = tercet(&cluster, &format!("subscribe --topic orders.* --from {from} --until-end --strict"));
-    assert_eq!(read.expect_code(0).text(), "order of ada\n");
+    assert_eq!(read.expect_code(1).expect_line("at offset 3, the times of events go back").text(), "");
 }
 
 #[test]
-fn time_window_warns_if_a_clock_went_back() {
+fn time_window_fails_if_a_clock_went_back() {
     let mut cluster = start_keeping();
     let before = format_now();
     archive_orders(&cluster, &["ada"]);
@@ -583,24 +557,19 @@ fn time_window_warns_if_a_clock_went_back() {
     // The step is in a checkpoint by now.
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
-    assert_warnings_of_clock(&cluster, &before, &within);
+    assert_errors_of_clock(&cluster, &before, &within);
 }
 
 /// `within` is a time that a wrong clock had passed earlier. `before` is from before that clock.
-pub fn assert_warnings_of_clock(cluster: &TestCluster, before: &str, within: &str) {
-    for (window, is_warned) in [
+pub fn assert_errors_of_clock(cluster: &TestCluster, before: &str, within: &str) {
+    for (window, fails) in [
         (format!("--from {before} --until-end"), false),
         (format!("--from {within} --until-end"), true),
         (format!("--from earliest --until-time {before}"), false),
         (format!("--from earliest --until-time {within}"), true),
     ] {
-        let read = tercet(cluster, &format!("subscribe --topic orders.* {window}")).expect_code(0);
-        assert_eq!(
-            read.stderr.contains("a leader's clock was wrong"),
-            is_warned,
-            "{window}: {}",
-            read.stderr
-        );
+        let read = tercet(cluster, &format!("subscribe --topic orders.* {window}")).expect_code(fails.into());
+        assert_eq!(read.stderr.contains("a leader's clock was wrong"), fails, "{window}: {}", read.stderr);
     }
 }
 

@@ -23,8 +23,8 @@ use tercet::config::Settings;
 
 use super::archive::{archive_orders, client, keep_briefly, tercet};
 use super::archive_backups::wait_archived;
-use super::archive_reads::{assert_warnings_of_clock, format_now};
-use crate::cluster::{TestCluster, wait_for};
+use super::archive_reads::{assert_errors_of_clock, format_now};
+use crate::cluster::TestCluster;
 use crate::packed::unpack;
 
 /// Returns a stopped node with the stored data.
@@ -61,10 +61,10 @@ fn rule_without_a_history_serves_mixed_readers() {
 
 /// Version 9 records a step, and version 8 doesn't.
 #[test]
-fn time_window_warns_of_a_stored_clock_step() {
+fn time_window_fails_at_a_stored_clock_step() {
     for name in ["clock-step-c8fbfd8f", "clock-step-69504cb5"] {
         let cluster = start_old_data(name, keep_briefly);
-        assert_warnings_of_clock(&cluster, &read_time(&cluster, "before"), &read_time(&cluster, "within"));
+        assert_errors_of_clock(&cluster, &read_time(&cluster, "before"), &read_time(&cluster, "within"));
     }
 }
 
@@ -74,10 +74,10 @@ fn old_step_is_found_anywhere_in_the_log() {
     let cluster = start_old_data("early-clock-step-c8fbfd8f", |_| ());
     let read = |time| {
         let from = read_time(&cluster, time);
-        tercet(&cluster, &format!("subscribe --topic none --from {from} --until-end")).expect_code(0).stderr
+        tercet(&cluster, &format!("subscribe --topic none --from {from} --until-end"))
     };
-    assert!(read("within").contains("a leader's clock was wrong: at offset 2,"));
-    wait_for("no warning", || read("before").is_empty().then_some(()));
+    read("within").expect_code(1).expect_line("a leader's clock was wrong: at offset 2,");
+    assert_eq!(read("before").expect_code(0).stderr, "");
 }
 
 #[test]
@@ -86,7 +86,6 @@ fn step_at_the_upgrade_is_found_after_a_deleted_event() {
     cluster.publish("not kept\n");
     wait_archived(&client(&cluster));
     archive_orders(&cluster, &["bob"]);
-    let read =
-        tercet(&cluster, &format!("subscribe --topic orders.* --until-time {}", format_now())).expect_code(0);
-    assert_eq!(read.expect_line("a leader's clock was wrong").text(), "order of wrong\norder of bob\n");
+    let read = tercet(&cluster, &format!("subscribe --topic orders.* --until-time {}", format_now()));
+    read.expect_code(1).expect_line("a leader's clock was wrong: at offset 4,");
 }

@@ -73,7 +73,7 @@ fn bench_uses_each_feature_for_its_share() {
     let result = ended.json();
     assert_eq!((&result["errors"], &result["features"]["kept_pct"]), (&json!(0), &json!(30.0)));
 
-    let read = tercet("subscribe --until-end --json").text();
+    let read = tercet("subscribe --until-end --json --topic * --topic tercet.later.*").text();
     let events: Vec<Value> = read.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let is_sent = |event: &&Value| event["producer"] != "tercet*timers";
     let sent: Vec<String> = events.iter().filter(is_sent).map(Value::to_string).collect();

@@ -3,7 +3,6 @@
 use std::fs::OpenOptions;
 use std::io::Read;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tercet::{Cluster, Event, Reject, StartAt};
@@ -197,26 +196,43 @@ pub fn reject_as(client: &Cluster, name: &str, filter: &str, count: usize) {
     ended.expect("a cluster");
 }
 
-/// Topic, body, priority and attributes of all events that `scores/retry` has published.
-fn published_again(client: &Cluster) -> Vec<String> {
-    let mut subscriber = client.subscribe(StartAt::Earliest, "").expect("a node");
-    let end = client.last_offset().expect("a leader").unwrap_or(0);
-    let mut found = Vec::new();
-    while subscriber.position().offset <= end {
-        let event = subscriber.next(Duration::from_millis(20)).expect("a node");
-        let Some(event) = event.filter(|event| event.producer == "scores/retry") else { continue };
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let attributes: Vec<_> =
-            event.attributes().map(|(name, value)| format!("{name}={}", text(value))).collect();
-        found.push(format!(
+/// Creates the consumer `scores`, for tests that write its dead letters themselves.
+pub fn create_scores(cluster: &TestCluster) {
+    run(&["subscribe", "--consumer", "scores", "--until-end", "--servers", &cluster.servers()])
+        .expect_code(0);
+}
+
+/// All events that `scores/retry` has published again. A backup shows them without moving the consumer.
+pub fn list_retries(cluster: &TestCluster) -> Vec<Value> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let backup = dir.path().join("backup").display().to_string();
+    run(&["backup", "--output", &backup, "--servers", &cluster.servers()]).expect_code(0);
+    let mut events = run(&["log", "export", "--data-dir", &backup]).expect_code(0).json_lines();
+    events.retain(|event| event["producer"] == "scores/retry" && event["topic"] != "tercet.retry.scores");
+    events
+}
+
+/// One field of each retry.
+pub fn list_retried(cluster: &TestCluster, field: &str) -> Value {
+    list_retries(cluster).iter().map(|event| event[field].clone()).collect()
+}
+
+/// Topic, body, priority and attributes of each retry.
+fn published_again(cluster: &TestCluster) -> Vec<String> {
+    let text = |value: &Value| value.as_str().expect("a text").to_owned();
+    let describe = |event: &Value| {
+        let attributes = event["attributes"].as_array().expect("attributes").iter();
+        let attributes =
+            Vec::from_iter(attributes.map(|it| format!("{}={}", text(&it[0]), text(&it[1]["text"]))));
+        format!(
             "{} {} {} {}",
-            event.topic,
-            text(event.body),
-            event.priority,
+            text(&event["topic"]),
+            text(&event["body"]),
+            event["priority"],
             attributes.join(" ")
-        ));
-    }
-    found
+        )
+    };
+    list_retries(cluster).iter().map(describe).collect()
 }
 
 #[test]
@@ -241,31 +257,30 @@ fn each_dead_letter_is_published_again_once() {
     }
     reject(&client, "orders.*", 3);
     assert_eq!(retry(" --offset 5").expect_code(0).text(), result(1, 0));
-    let first = "orders.us orders.us 3 tercet.dead_letter=5 customer=7";
-    assert_eq!(published_again(&client), [first]);
+    let first = "orders.us orders.us 3 tercet.dead_letter=5 tercet.retry=2 customer=7";
+    assert_eq!(published_again(&cluster), [first]);
     retry(" --offset 3").expect_code(1).expect_line("no dead letter of consumer 'scores' is at offset 3");
     assert_eq!(retry("").expect_code(0).text(), result(2, 1));
-    let [second, third] =
-        ["4", "6"].map(|letter| format!("orders.eu orders.eu 3 tercet.dead_letter={letter} customer=7"));
-    assert_eq!(published_again(&client), [first, &second, &third]);
+    let [second, third] = [4, 6].map(|letter| {
+        format!("orders.eu orders.eu 3 tercet.dead_letter={letter} tercet.retry={} customer=7", letter - 3)
+    });
+    assert_eq!(published_again(&cluster), [first, &second, &third]);
 
     // One of them fails again.
     reject(&client, "orders.*", 1);
     let again = retry(" --json").expect_code(0).json();
-    assert_eq!(again, json!({ "name": "scores", "published": 1, "published_before": 3 }));
+    assert_eq!(again, json!({ "name": "scores", "published": 1, "published_before": 3, "replayed": 0 }));
 
-    // Without a consumer, its dead letters are still there.
-    run(&["consumer", "delete", "scores", "--servers", &servers]).expect_code(0);
-    assert_eq!(retry("").expect_code(0).text(), result(0, 4));
     run_with(&["publish", "--topic", "scores.dead-letter", "--servers", &servers], b"1\n").expect_code(0);
     let odd = retry("").expect_code(0);
     assert_eq!(odd.text(), result(0, 4));
     odd.expect_line(
         "warning: left out 1 event in 'scores.dead-letter' without a valid attribute tercet.topic",
     );
-    retry(" --offset 12")
-        .expect_code(1)
-        .expect_line("the event at offset 12 has no valid attribute tercet.topic");
+    let last = client.last_offset().expect("a leader").expect("events");
+    retry(&format!(" --offset {last}")).expect_code(1).expect_line("has no valid attribute tercet.topic");
+    run(&["consumer", "delete", "scores", "--servers", &servers]).expect_code(0);
+    retry("").expect_code(1).expect_line("no consumer is called 'scores'");
 }
 
 #[test]
@@ -286,17 +301,16 @@ fn letter_of_a_letter_consumer_comes_back_whole() {
     };
     assert_eq!(retry("letters"), 1);
 
-    let subscribe = ["subscribe", "--until-end", "--json", "--servers", &servers, "--topic"];
-    let read = |topic| run(&[&subscribe[..], &[topic]].concat()).expect_code(0).json_lines();
-    let letters = read("scores.dead-letter");
-    let attributes = |letter: &Value| letter["attributes"].as_array().expect("attributes")[1..].to_vec();
-    assert_eq!(letters.len(), 2);
-    let mut first = attributes(&letters[0]);
+    let subscribe = ["subscribe", "--until-end", "--json", "--servers", &servers];
+    let read = |options: [&str; 2]| run(&[&subscribe[..], &options].concat()).expect_code(0).json();
+    let attributes =
+        |letter: Value, added| letter["attributes"].as_array().expect("attributes")[added..].to_vec();
+    let mut first = attributes(read(["--topic", "scores.dead-letter"]), 1);
     assert_eq!(first.pop().expect("the id")[0], "tercet.id");
-    assert_eq!(first, attributes(&letters[1]));
+    assert_eq!(first, attributes(read(["--consumer", "letters"]), 2));
 
-    assert_eq!(retry("scores"), 1, "both letters are for the same event");
-    assert_eq!(read("orders").len(), 2);
+    assert_eq!(retry("scores"), 1);
+    assert_eq!(list_retried(&cluster, "body"), json!(["1"]));
     assert_eq!(retry("scores"), 0);
 }
 
@@ -317,7 +331,7 @@ fn interrupted_retries_publish_nothing_twice() {
         assert!(ended.code == Some(0) || ended.stderr.contains("repeat the command"), "{ended:?}");
     }
     run(&retry).expect_code(0);
-    let mut again = published_again(&client);
+    let mut again = published_again(&cluster);
     assert_eq!(again.len(), 200);
     again.sort();
     again.dedup();

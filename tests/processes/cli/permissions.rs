@@ -396,7 +396,7 @@ fn permissions_are_explained_and_taken_away() {
 }
 
 #[test]
-fn list_of_topics_warns_if_only_the_listed_node_hides_them() {
+fn list_of_topics_fails_if_only_the_listed_node_hides_them() {
     let dir = tempfile::tempdir().expect("a directory");
     let authority = Authority::new();
     for name in ["admin", "shop"] {
@@ -416,8 +416,8 @@ fn list_of_topics_warns_if_only_the_listed_node_hides_them() {
     use_certificate(Some(dir.path().join("shop.pem")));
     for (node, topic) in topics.into_iter().enumerate() {
         run(&["topic", "list", topic, "--servers", &cluster.server(node)])
-            .expect_code(0)
-            .expect_line("no permission");
+            .expect_code(1)
+            .expect_line("may not read all of");
     }
 }
 
@@ -439,11 +439,9 @@ fn consumers_follow_the_same_rules() {
             .expect_code(1)
             .expect_line("'billing' may not use the consumer 'other'");
     }
-    run(&["consumer", "reset", "--to", "earliest", "billing/mail", "--servers", &server])
-        .expect_code(0)
-        .expect_line("that state stays");
+    run(&["consumer", "reset", "--to", "earliest", "billing/mail", "--servers", &server]).expect_code(0);
     let shown = run(&["consumer", "show", "billing/mail", "--servers", &server]).expect_code(0).text();
-    assert!(shown.contains("can't see whether it has a state"), "{shown}");
+    assert!(shown.contains("it reads 'invoices.*'"), "{shown}");
     let list = run(&["consumer", "list", "--servers", &server]).expect_code(0).text();
     assert!(list.contains("billing/mail") && !list.contains("other"), "{list}");
 

@@ -14,10 +14,8 @@ use tercet::{Due, Durability, Event, StartAt, Transaction};
 
 use super::archive::{client, keep_briefly, publish_orders, tercet};
 use super::archive_backups::wait_archived;
-use super::consumers::{reject, reject_as};
-use crate::cluster::{
-    CommandOutput, LIMIT, TERCET, TestCluster, copy_dir, run, run_with, spawn_program, use_certificate,
-};
+use super::consumers::{create_scores, list_retried, list_retries, reject, reject_as};
+use crate::cluster::{CommandOutput, LIMIT, TERCET, TestCluster, copy_dir, run, run_with, spawn_program};
 
 fn publish_json(cluster: &TestCluster, lines: &[u8]) -> CommandOutput {
     run_with(&["publish", "--input-format", "json", "--servers", &cluster.servers()], lines).expect_code(0)
@@ -47,7 +45,7 @@ fn retry_keeps_timestamps_and_foreign_letters() {
             tercet(&cluster, "consumer retry scores --json").expect_line("another program has written");
         assert_eq!(retried.json()["published"], published);
     }
-    let copies = tercet(&cluster, "subscribe --topic t --from 2 --until-end --json").json_lines();
+    let copies = list_retries(&cluster);
     assert_eq!(Vec::from_iter(copies.iter().map(|copy| &copy["timestamp_unix_ns"])), [42, 7]);
     publish_json(&cluster, copies[0].to_string().as_bytes()).expect_line("can handle these events twice");
 }
@@ -59,7 +57,8 @@ fn retry_finds_timestamps_that_letters_lack() {
     cluster.publish("between\n".repeat(20_000));
     publish_json(&cluster, br#"{"topic":"t","body":"b","timestamp_unix_ns":43}"#);
     // As in release 0.4, these letters have the time of the failure.
-    let mut consumer = client(&cluster).publisher("scores").unwrap();
+    create_scores(&cluster);
+    let mut consumer = client(&cluster).publisher("scores*1").unwrap();
     let mut add_letter = |offset: &str, body: &str| {
         let attributes = [("tercet.topic", &b"t"[..]), ("tercet.offset", offset.as_bytes())];
         let letter = Event::new("scores.dead-letter", body).with_attributes(&attributes);
@@ -68,12 +67,11 @@ fn retry_finds_timestamps_that_letters_lack() {
     add_letter("20002", "b");
     add_letter("1", "a");
     let retried = tercet(&cluster, "consumer retry scores --json").expect_code(0).json();
-    assert_eq!(retried, json!({ "name": "scores", "published": 2, "published_before": 0 }));
+    assert_eq!(retried, json!({ "name": "scores", "published": 2, "published_before": 0, "replayed": 0 }));
 
     add_letter("2", "not in the log");
-    tercet(&cluster, "consumer retry scores").expect_line("1 event with the timestamp of the dead letter");
-    let copies = tercet(&cluster, "subscribe --topic t --from 20003 --until-end --json").json_lines();
-    assert_eq!(Vec::from_iter(copies.iter().map(|copy| &copy["timestamp_unix_ns"])), [43, 42, 99]);
+    tercet(&cluster, "consumer retry scores").expect_code(0);
+    assert_eq!(list_retried(&cluster, "timestamp_unix_ns"), json!([43, 42, 99]));
 }
 
 #[test]
@@ -82,16 +80,16 @@ fn deleted_topic_hides_no_timestamp_of_a_kept_one() {
     for topic in ["kept", "scores.dead-letter"] {
         tercet(&cluster, &format!("topic keep {topic} --forever")).expect_code(0);
     }
-    let mut publisher = client(&cluster).publisher("scores").unwrap();
+    create_scores(&cluster);
+    let mut publisher = client(&cluster).publisher("scores*1").unwrap();
     for (topic, offset) in [("kept", "1"), ("deleted", "3")] {
         publisher.publish(Event::new(topic, "").with_timestamp_unix_ns(42)).unwrap();
         let attributes = [("tercet.topic", topic.as_bytes()), ("tercet.offset", offset.as_bytes())];
         publisher.publish(Event::new("scores.dead-letter", "").with_attributes(&attributes)).unwrap();
     }
     wait_archived(&client(&cluster));
-    tercet(&cluster, "consumer retry scores").expect_line("1 event with the timestamp of the dead letter");
-    let copy = tercet(&cluster, "subscribe --topic kept --from 5 --until-end --json").json();
-    assert_eq!(copy["timestamp_unix_ns"], 42);
+    tercet(&cluster, "consumer retry scores").expect_code(0);
+    assert_eq!(list_retries(&cluster)[0]["timestamp_unix_ns"], 42);
 }
 
 #[test]
@@ -105,7 +103,7 @@ fn retried_foreign_letter_hides_no_own_letter() {
     tercet(&cluster, "consumer retry alert").expect_code(0);
     reject(&client(&cluster), "t", 1);
     tercet(&cluster, "consumer retry scores").expect_code(0);
-    cluster.assert_events(b"own\nforeign\nown\n");
+    assert_eq!(list_retried(&cluster, "body"), json!(["foreign", "own"]));
 }
 
 #[test]
@@ -117,6 +115,7 @@ fn copied_letters_of_two_topics_can_share_an_id() {
     }
     reject(&client(&cluster), "t*", 2);
     let letters = tercet(&cluster, "subscribe --topic scores.dead-letter --until-end --json");
+    tercet(&cluster, "subscribe --consumer copy --from latest --until-end").expect_code(0);
     publish_json(&cluster, letters.text().replace("scores.", "copy.").as_bytes());
     assert_eq!(tercet(&cluster, "consumer retry copy --json").json()["published"], 2);
 }
@@ -132,19 +131,6 @@ fn copies_get_their_warnings_as_rows_too() {
         let line = json!({ "topic": "t", "body": r#"{"k":1}"#, "attributes": [[name, { "text": "2" }]] });
         run_with(&command, line.to_string().as_bytes()).expect_code(0).expect_line(warning);
     }
-}
-
-#[test]
-fn failed_retry_keeps_its_warnings() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let clients = "[desk]\npublish = ['other']\nread = ['t', 'desk/scores.dead-letter']\n";
-    let cluster = super::permissions::start(dir.path(), &["desk"], clients);
-    tercet(&cluster, "table put t k v").expect_code(0);
-    let certificate = dir.path().join("desk.pem");
-    reject_as(&client(&cluster).with_tls_cert(&certificate).expect("a certificate"), "desk/scores", "t", 1);
-    use_certificate(Some(certificate));
-    let stderr = tercet(&cluster, "consumer retry desk/scores").expect_code(1).stderr;
-    assert!(stderr.starts_with("warning: this publishes 1 change of a table"), "{stderr}");
 }
 
 #[test]
@@ -168,7 +154,7 @@ fn full_letter_still_shows_its_row() {
     publisher.publish(Event::new("t", "v").with_attributes(&attributes)).expect("a leader");
     reject(&client(&cluster), "t", 1);
     let stderr = tercet(&cluster, "consumer retry scores").expect_code(0).stderr;
-    assert!(stderr.contains("1 change of a table") && stderr.contains("without the attributes"), "{stderr}");
+    assert!(stderr.contains("without the attributes"), "{stderr}");
     let mut letter = tercet(&cluster, "subscribe --topic scores.dead-letter --until-end --json").json();
     letter["topic"] = json!("t");
     publish_json(&cluster, letter.to_string().as_bytes()).expect_line("it replaces newer values");
@@ -339,9 +325,11 @@ fn erasure_covers_the_retried_row_of_a_timer() {
     tercet(&cluster, "consumer retry scores").expect_code(0);
     tercet(&cluster, "timer cancel pay ada").expect_code(0);
     let by_offset = tercet(&cluster, "topic erase pay --offset 1").stderr;
-    assert!(by_offset.contains("check the offsets 3 in the topic of its timers"), "{by_offset}");
+    assert!(by_offset.contains("check the offsets 4 in the topic of its timers"), "{by_offset}");
     tercet(&cluster, "topic erase pay --key ada --yes").expect_code(0);
-    assert_eq!(export(&mut cluster, &["--skip-erased"]).json()["topic"], "scores.dead-letter");
+    let mut left = export(&mut cluster, &["--skip-erased"]).json_lines();
+    left.retain(|event| event["topic"] != "tercet.retry.scores");
+    assert_eq!(Vec::from_iter(left.iter().map(|event| &event["topic"])), ["scores.dead-letter"]);
 }
 
 #[test]

@@ -29,21 +29,35 @@ fn several_topics_are_read_in_order() {
 }
 
 #[test]
-fn deleted_start_time_is_reported() {
+fn deleted_start_time_is_an_error() {
     let (cluster, kept) = start_trimmed();
     let subscribe = |from: &str, more: &[&str]| {
-        let command =
-            ["subscribe", "--servers", &cluster.servers(), "--topic", "kept", "--until-end", "--from", from];
+        let command = [
+            "subscribe",
+            "--servers",
+            &cluster.servers(),
+            "--topic",
+            "kept",
+            "--topic",
+            "t",
+            "--until-end",
+            "--from",
+            from,
+        ];
         run(&[&command[..], more].concat())
     };
     let deleted = "2020-01-01T00:00:00Z";
-    assert_eq!(subscribe(deleted, &[]).expect_code(0).expect_line("retention has deleted").text(), "kept\n");
-    for more in [&["--strict"][..], &["--strict", "--consumer", "c"]] {
+    for more in [&[][..], &["--strict"], &["--consumer", "c"]] {
         let reason = format!("retention has deleted events since {deleted}");
         assert_eq!(subscribe(deleted, more).expect_code(1).expect_line(&reason).text(), "");
         let ended = subscribe(&kept, more).expect_code(0);
         assert_eq!((ended.text().as_str(), ended.stderr.as_str()), ("kept\n", ""));
     }
+    // No event of this topic is deleted.
+    publish_names(&cluster, &["new"]);
+    let new =
+        ["subscribe", "--servers", &cluster.servers(), "--topic", "new", "--until-end", "--from", deleted];
+    assert_eq!(run(&new).expect_code(0).text(), "new\n");
     // It has a position now.
     subscribe(deleted, &["--strict", "--consumer", "c"]).expect_code(0);
 }

@@ -188,48 +188,16 @@ fn dead_letters_change_no_table() {
     consumer.fail("no").and_then(|()| consumer.flush()).expect("a leader");
     drop(consumer);
     printed(&cluster, "put t k new");
-    run(&["consumer", "retry", "c", "--servers", &cluster.servers()])
-        .expect_code(0)
-        .expect_line("1 change of a table as plain events");
-    cluster.assert_events(b"old\nnew\nold\n");
+    run(&["consumer", "retry", "c", "--servers", &cluster.servers()]).expect_code(0);
+    cluster.assert_events(b"old\nnew\n");
     assert_eq!(printed(&cluster, "get t k"), "new");
-    assert_eq!(client(&cluster).tables().expect("a leader").len(), 1);
+    let mut consumer = client(&cluster).consumer("c", StartAt::Earliest, "t").expect("a leader");
+    let changes = [(); 2].map(|()| consumer.next(LIMIT).expect("a leader").and_then(|event| event.change()));
+    assert!(matches!(&changes[1], Some(tercet::Change::Put(row)) if row.value == b"old"), "{changes:?}");
 }
 
 #[test]
-fn consumer_without_its_state_gets_a_warning() {
-    let cluster = TestCluster::start(1);
-    let servers = cluster.servers();
-    let totals = client(&cluster).table("totals").expect("a name");
-    cluster.publish("a\nb\n");
-    for _ in 0..2 {
-        drop(totals.consumer("sums", StartAt::Earliest, &["t"]).expect("a leader"));
-    }
-    run(&["consumer", "reset", "sums", "--to", "2", "--servers", &servers]).expect_code(0);
-    drop(totals.shared_consumer("shared", StartAt::Earliest, &["t"]).expect("a leader"));
-
-    for (name, flags, at_offset) in [("sums", &[][..], " at offset 2"), ("shared", &["--share"], "")] {
-        let subscribe =
-            ["subscribe", "--consumer", name, "--topic", "t", "--count", "1", "--servers", &servers];
-        let subscribe = [&subscribe[..], flags].concat();
-        let lack = "without its state, the table 'totals'";
-        let stderr = run(&subscribe).expect_code(0).stderr;
-        assert!(stderr.contains(&format!("opens consumer '{name}' {lack}")), "{stderr}");
-        let warning = format!("continues consumer '{name}'{at_offset} {lack}");
-        let log = cluster.nodes[0].wait_log(&warning);
-        assert!(log.matches(&warning).count() < tercet::entry::PARTITIONS, "{log}");
-    }
-    let plain = ["subscribe", "--consumer", "sums", "--topic", "t", "--until-end", "--servers", &servers];
-    assert_eq!(run(&plain).expect_code(0).stderr, "");
-
-    let addition = "with the state 'totals', but the previous program had no state";
-    drop(totals.consumer("sums", StartAt::Earliest, &["t"]).expect("a leader"));
-    let log = cluster.nodes[0].wait_log(addition);
-    assert_eq!(log.matches(addition).count(), 1, "a new consumer gets no warning: {log}");
-}
-
-#[test]
-fn commands_warn_of_a_consumers_state() {
+fn commands_protect_a_consumers_state() {
     let cluster = TestCluster::start(1);
     client(&cluster)
         .publisher("shop")
@@ -248,23 +216,20 @@ fn commands_warn_of_a_consumers_state() {
     consumer.commit(outputs).and_then(|()| consumer.flush()).expect("a leader");
     drop(consumer);
     let shown = run(&["consumer", "show", "sums", "--servers", &cluster.servers()]).expect_code(0).text();
-    assert!(shown.ends_with("\nits state is the table 'totals'\n"), "{shown}");
+    assert!(shown.ends_with("; its state is the table 'totals'\n"), "{shown}");
     let list = table(&cluster, "list --json").json();
     assert_eq!((&list["tables"][0]["state_of"], &list["bytes_max"]), (&json!(["sums"]), &json!(256 << 20)));
-    let reset = ["consumer", "reset", "sums", "--to", "earliest", "--servers", &cluster.servers()];
-    let run_quietly = |arguments: &[&str]| {
-        spawn_program(std::process::Command::new(TERCET[0]).args(arguments).env("TERCET_LOG", "error")).wait()
-    };
-    run_quietly(&reset).expect_code(0).expect_line("state in the table 'totals' stays");
-    assert_eq!(printed(&cluster, "get totals k"), "1");
-    table(&cluster, "delete totals k").expect_code(0).expect_line("the state of the consumer 'sums'");
-    assert_eq!(table(&cluster, "put other k v").expect_code(0).stderr, "");
     let import = ["publish", "--topic", "totals", "--key", "k", "--rows", "--servers", &cluster.servers()];
-    run_with(&import, br#"{"k":1}"#).expect_code(0).expect_line("the state of the consumer 'sums'");
+    run_with(&import, br#"{"k":1}"#).expect_code(1).expect_line("the state of the consumer 'sums'");
+    let rows = table(&cluster, "export totals").stdout;
+    let import = ["table", "import", "totals", "--servers", &cluster.servers()];
+    assert!(run_with(&import, &rows).expect_code(1).stderr.contains("--force"));
+    run_with(&[&import[..], &["--force"]].concat(), &rows).expect_code(0);
     let delete = ["consumer", "delete", "sums", "--servers", &cluster.servers()];
-    run_quietly(&delete).expect_code(0).expect_line("state in the table 'totals' stays");
-    let repeated = run(&delete);
-    assert!(repeated.code != Some(0) && !repeated.stderr.contains("state"), "{}", repeated.stderr);
+    run(&delete).expect_code(1).expect_line("--force");
+    run(&[&delete[..], &["--force"]].concat()).expect_code(0);
+    assert_eq!(printed(&cluster, "get totals k"), "1");
+    table(&cluster, "delete totals k").expect_code(0);
 }
 
 #[test]

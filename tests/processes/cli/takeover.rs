@@ -148,27 +148,23 @@ fn later_erasure_explains_another_cluster_id() {
 }
 
 #[test]
-fn publish_counts_the_rows_that_lose_their_time() {
+fn copied_row_keeps_its_expiry() {
     let cluster = TestCluster::start(1);
-    command(&cluster, "publish --topic reminders --after 1h30m --producer shop", b"call\n").expect_code(0);
     command(&cluster, "table put sessions alice 1 --expire 1w", b"").expect_code(0);
-    command(&cluster, "table put prices EURUSD 1", b"").expect_code(0);
-    let [backup, file] = ["backup", "lost.ndjson"].map(|name| cluster.path(name).display().to_string());
-    command(&cluster, &format!("backup --output {backup}"), b"").expect_code(0);
-    let lost = run(&["log", "export", "--data-dir", &backup]).expect_code(0).text();
-    fs::write(&file, &lost).unwrap();
-
-    // A copy under the name of the timer's producer loses the time too.
-    for producer in ["", " --producer shop --first-sequence next"] {
-        let publish = format!("publish --input-format json{producer}");
-        let of_file = command(&cluster, &format!("{publish} --input {file}"), b"").stderr;
-        assert!(of_file.starts_with("warning: 2 rows of the input lose their due time"), "{of_file}");
-        let of_pipe = command(&cluster, &publish, lost.as_bytes()).stderr;
-        assert!(
-            of_pipe.contains("from line 1 on") && of_pipe.contains("2 rows were sent without"),
-            "{of_pipe}"
-        );
-    }
+    let expiry = || {
+        let mut sessions =
+            tercet::Cluster::new(&cluster.servers()).and_then(|client| client.table("sessions")).unwrap();
+        sessions.get("alice").unwrap().unwrap().expiry
+    };
+    let lines = command(&cluster, "subscribe --topic sessions --until-end --json", b"").expect_code(0).json();
+    command(&cluster, "publish --input-format json", lines.to_string().as_bytes()).expect_code(0);
+    let written = std::time::Duration::from_nanos(lines["written_unix_ns"].as_u64().unwrap());
+    assert_eq!(
+        expiry(),
+        Some(tercet::DueTime::At(
+            std::time::UNIX_EPOCH + written + std::time::Duration::from_secs(7 * 24 * 3600)
+        ))
+    );
 }
 
 #[test]

@@ -390,8 +390,11 @@ fn plain_output_has_no_waiting_event() {
     assert_eq!(subscribe("--until-end").text(), "open\n");
     assert_eq!(subscribe("--until-offset 3").text(), "");
     assert_eq!(subscribe("--until-end --topic * --topic tercet.later.*").text(), "close\nopen\n\nopen\n");
-    assert_eq!(subscribe("--until-end --json").json_lines().len(), 4);
-    let mut subscriber = client(&cluster).subscribe_to(StartAt::Earliest, &["*"]).expect("a node");
+    assert_eq!(subscribe("--until-end --json").json()["body"], "open");
+    let mut all = client(&cluster).subscribe(StartAt::Earliest, "").expect("a node");
+    assert_eq!(all.next(LIMIT).expect("a node").map(|event| event.offset), Some(4));
+    let mut subscriber =
+        client(&cluster).subscribe_to(StartAt::Earliest, &["*", "tercet.later.*"]).expect("a node");
     let are_rows =
         [(); 4].map(|()| subscriber.next(LIMIT).expect("a node").expect("an event").is_timer_row());
     assert_eq!(are_rows, [true, true, true, false]);
@@ -403,7 +406,7 @@ fn deleted_timer_rows_stop_no_consumer() {
     let subscribe = |options: &str| command(&cluster, &format!("subscribe --until-end {options}"), "");
     let auditor = "--consumer auditor --topic * --topic tercet.later.*";
     subscribe("--consumer all").expect_code(0);
-    subscribe(auditor).expect_code(0).expect_line("use a separate consumer");
+    subscribe(auditor).expect_code(0);
     command(&cluster, "publish --topic due --after 1h", "a\nb\n").expect_code(0);
     cluster.wait_deleted(2);
     let status = |name| client(&cluster).consumer_status(name).expect("a leader");
@@ -417,10 +420,6 @@ fn deleted_timer_rows_stop_no_consumer() {
     wait_for("the timer", || (list(&cluster).len() == 2).then_some(()));
     cluster.wait_deleted(5);
     assert!(subscribe("--consumer all").expect_code(1).stderr.contains("consumer reset"));
-    command(&cluster, "consumer reset all --to latest", "").expect_code(0).expect_line("a timer among them");
-    // This row doesn't count as a waiting event of `all`.
-    command(&cluster, "publish --topic due --after 1h", "row").expect_code(0);
-    command(&cluster, "consumer reset all --to latest", "").expect_code(0).expect_line("a timer among them");
 }
 
 #[test]

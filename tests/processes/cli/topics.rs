@@ -192,7 +192,10 @@ fn client_sees_only_topics_that_it_may_read() {
     };
     assert_eq!(names("*").len(), 4);
     use_certificate(Some(dir.path().join("mailer.pem")));
-    assert_eq!((names("*"), names("salaries")), (vec![json!("news"), json!("orders.eu")], vec![]));
+    assert_eq!(names("*"), ["news", "orders.eu"]);
+    run(&["topic", "list", "salaries", "--servers", &cluster.servers()])
+        .expect_code(1)
+        .expect_line("may not read");
 }
 
 /// More than one reply can have.

@@ -405,6 +405,19 @@ fn repeated_requests_store_events_once() {
 fn dead_letters_are_published_again_once() {
     let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &["--allow-publish"]);
+    let consume = || {
+        run(&[
+            "subscribe",
+            "--consumer",
+            "mailer",
+            "--topic",
+            "t",
+            "--until-end",
+            "--servers",
+            &cluster.servers(),
+        ])
+    };
+    consume().expect_code(0);
     let letter = json!({
         "topic": "mailer.dead-letter", "body": "42",
         "attributes": [["tercet.topic", { "text": "t" }], ["tercet.error", { "text": "no address" }]],
@@ -414,7 +427,8 @@ fn dead_letters_are_published_again_once() {
         let (status, answer) = web.post(&format!("/v1/consumers/retry?name=mailer&offset={offset}"), "");
         assert_eq!((status, &answer["published"]), (200, &json!(published)), "{answer}");
     }
-    assert_eq!(cluster.read(0, "t"), b"42\n");
+    assert_eq!(web.bodies("/v1/events?topic=t"), [""; 0]);
+    assert_eq!(consume().text(), "42\n");
 }
 
 /// Reads the bodies of events as an `EventSource` does, until there are `count`.
@@ -567,7 +581,7 @@ fn refused_topic_ends_no_other_request() {
 }
 
 #[test]
-fn lists_warn_of_topics_that_the_client_may_not_read() {
+fn lists_refuse_topics_that_the_client_may_not_read() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let cluster = super::permissions::start(dir.path(), &["web"], "[web]\nread = ['orders.*', 'prices']\n");
     let certificate = dir.path().join("web.pem").display().to_string();
@@ -577,17 +591,11 @@ fn lists_warn_of_topics_that_the_client_may_not_read() {
     let hidden = ["secret", "secret*", "orders*", "prices*"];
     for kind in ["timer", "topic"] {
         for filter in readable.iter().chain(&hidden) {
-            let answer = web.get_json(&format!("/v1/{kind}s?topic={filter}"));
+            let (status, _) = web.get(&format!("/v1/{kind}s?topic={filter}"));
             let list: &[&str] = if kind == "timer" { &[kind, "list", "--topic"] } else { &[kind, "list"] };
             let output = run(&[list, &[filter, "--servers", &servers, "--tls-cert", &certificate]].concat());
-            assert_eq!(output.code, Some(0));
-            for text in [&answer["warning"].to_string(), &output.stderr] {
-                assert_eq!(
-                    text.contains("no permission"),
-                    hidden.contains(filter),
-                    "{kind} {filter}: {text}"
-                );
-            }
+            let expected = if hidden.contains(filter) { (403, Some(1)) } else { (200, Some(0)) };
+            assert_eq!((status, output.code), expected, "{kind} {filter}: {}", output.stderr);
         }
     }
 

@@ -50,7 +50,7 @@ struct Logged {
 }
 
 fn read_log(client: &Cluster) -> Vec<Logged> {
-    let mut subscriber = client.subscribe(StartAt::Earliest, "").expect("a node");
+    let mut subscriber = client.subscribe_to(StartAt::Earliest, &["*", "tercet.later.*"]).expect("a node");
     let read = |_| {
         let event = subscriber.next(LIMIT).expect("a node").expect("an event");
         let body = String::from_utf8_lossy(event.body).into_owned();
@@ -362,22 +362,13 @@ fn each_part_needs_its_permission() {
 }
 
 #[test]
-fn each_state_of_a_consumer_gets_a_warning() {
+fn write_to_a_state_stores_nothing() {
     let cluster = TestCluster::start(1);
     let client = connect(&cluster);
-    let _consumers = ["a", "b"]
-        .map(|name| open(&client, name).consumer(name, StartAt::Earliest, &["orders"]).expect("a leader"));
-    let mut write = build(|write| {
-        (0..).zip(["plain", "a", "b", "a"]).for_each(|(key, table)| write.put(table, [key], ""))
-    });
-    let (_, warnings) = client.transactions().commit_with_warnings(&write).expect("a leader");
-    assert!(
-        matches!(&warnings[..], [a, b] if a.contains("consumer 'a'") && b.contains("consumer 'b'")),
-        "{warnings:?}"
-    );
-    write.put_expiring("b", "k", "", HOUR);
-    assert_error(client.transactions().commit(&write), "rows of 'b' can't expire");
-    assert_eq!(last_offset(&client), 4);
+    let _consumer = open(&client, "a").consumer("sums", StartAt::Earliest, &["orders"]).expect("a leader");
+    let write = build(|write| ["plain", "a"].into_iter().for_each(|table| write.put(table, "k", "")));
+    assert_error(client.transactions().commit(&write), "'a' is the state of the consumer 'sums'");
+    assert_eq!(last_offset(&client), 0);
 }
 
 #[test]

@@ -3,10 +3,10 @@
 //! After an installation, the table is *ahead* of the log: it already contains entries that this node has yet to receive. Those are not
 //! applied again. When the log reaches the checkpoint, their chain values and offsets must agree, or the node stops.
 //!
-//! Applying or installing also tells `states.rs` when a consumer's state changes. `reply_to_clients` also records how long the batches
+//! `reply_to_clients` also records how long the batches
 //! took to commit, which decides how early the next batches are sealed.
 
-use super::states::find_affected_state;
+use super::states::States;
 use super::{Publishing, Waiter, Waiters, WaitingRequest};
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::log_tail::{LogPosition, LogTail};
@@ -38,21 +38,14 @@ impl<C> Publishing<C> {
 
     /// Applies a committed entry. False if that is impossible, and the node stops.
     pub fn apply(&mut self, entry: &Entry, cx: &Context) -> bool {
-        let old_state = find_affected_state(&entry.view(), &self.producers);
         match self.producers.apply(&entry.view()) {
-            Ok(Applied::Opened(producer)) => {
-                self.states.note_opened(producer.producer_id, &self.producers);
-                self.opened.push(producer);
-            }
+            Ok(Applied::Opened(producer)) => self.opened.push(producer),
             Ok(_) => {}
             Err(error) => {
                 let reason = format!("cannot apply the entry at {}: {error}", entry.id());
                 cx.control.fail(Fatal::Unknown(reason));
                 return false;
             }
-        }
-        if old_state.is_some_and(|(id, table)| self.producers.state_of(id) != Some(&table)) {
-            self.states.invalidate();
         }
         true
     }
@@ -85,7 +78,7 @@ impl<C> Publishing<C> {
     pub fn install(&mut self, producers: Producers, state: LogPosition, base: LogIndex) {
         self.ahead = (state.index != base).then_some(state);
         self.producers = producers;
-        self.states.invalidate();
+        self.states = States::default();
         self.waiters = Waiters::new(base);
     }
 
@@ -140,12 +133,12 @@ fn opened_reply(
     uncounted: u32,
 ) -> BatcherReply {
     let Opened { producer_id, epoch, next_sequence, consumer, .. } = *opened;
-    let Some(ConsumerState { position, attempts, .. }) = consumer else {
+    let Some(ConsumerState { position, attempts, replay, .. }) = consumer else {
         let marks = producers.marks_of(producer_id);
-        let opened = Box::new(ProducerOpened { request_id, producer_id, epoch, next_sequence, marks });
-        return BatcherReply::ProducerOpened { connection, opened };
+        let opened = ProducerOpened { request_id, producer_id, epoch, next_sequence, marks };
+        return BatcherReply::Opened { connection, opened: Box::new(ServerMessage::ProducerOpened(opened)) };
     };
     let attempts = attempts.saturating_sub(uncounted);
-    let opened = ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts };
-    BatcherReply::message(connection, &ServerMessage::ConsumerOpened(opened))
+    let opened = ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts, replay };
+    BatcherReply::Opened { connection, opened: Box::new(ServerMessage::ConsumerOpened(opened)) }
 }

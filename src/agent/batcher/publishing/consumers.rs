@@ -30,7 +30,11 @@ impl<C: Clock> Publishing<C> {
         // On any other node, `open_producer` replies that it is not the leader.
         match self.check_consumer(open, cx).err().filter(|_| accepts_events(cx)) {
             Some(Refusal { code, text }) => cx.refuse(reply_to, code, &text),
-            None => self.open_producer(reply_to, open, cx),
+            None => {
+                let reset = self.producers.find(open.name).filter(|_| open.consumer > Some(Offset::ZERO));
+                reset.into_iter().for_each(|known| self.programs.forget_position(known.id));
+                self.open_producer(reply_to, open, cx);
+            }
         }
     }
 
@@ -96,7 +100,7 @@ impl<C: Clock> Publishing<C> {
         let consumers = self.producers.consumers_after(after);
         let may_read = |consumer: &KnownProducer<'_>| {
             let filter = self.producers.filter_of(consumer.id).and_then(TopicFilter::parse_list);
-            filter.is_none_or(|filter| filter.matches(topic))
+            filter.is_none_or(|filter| filter.selects(topic))
         };
         let consumers = consumers.filter(|consumer| is_visible(consumer.name) && may_read(consumer));
         // The log's time continues while nothing is written.
@@ -225,6 +229,13 @@ impl<C: Clock> Publishing<C> {
             return None;
         }
 
+        if rows != Rows::None
+            && let Some(text) = self.obstacle_to_state(id, events)
+        {
+            cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
+            return None;
+        }
+
         let first = frame.next_sequence;
         let name = self.producers.name_of(id).unwrap_or_default();
         let dead_letters = count_dead_letters(events, consumer_of(name));
@@ -244,6 +255,7 @@ impl<C: Clock> Publishing<C> {
         if added.is_err() {
             return Some(AdvanceOutcome::BadOutputs);
         }
+        self.programs.note_position(id, frame.position);
         cx.counters.dead_letters.add(dead_letters);
         None
     }
@@ -256,6 +268,7 @@ impl<C: Clock> Publishing<C> {
         cx: &mut Context,
     ) -> Result<(), EntryError> {
         if outputs.has_rows {
+            self.fence_owners(outputs.id, outputs.events, cx);
             self.begin_tables(cx);
         }
         let mut added = self.push_outputs(outputs, cx);
@@ -265,7 +278,7 @@ impl<C: Clock> Publishing<C> {
         }
         let first_offset = added?;
         if outputs.has_rows {
-            self.note_rows(outputs.id, outputs.events, cx);
+            self.note_rows(outputs.events);
         }
         self.batch.outputs.extend(reply_to.map(|reply_to| (reply_to, first_offset)));
         if self.batch.events.is_full() {

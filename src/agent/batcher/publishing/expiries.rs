@@ -95,6 +95,8 @@ impl<C: Clock> Publishing<C> {
         }
         // The sequences of the timers' producer are not tracked, so its events must not share an entry with those of clients.
         self.seal_batch(cx);
+        let tables = self.producers.stored(ServiceKind::Tables).expect("the tables have answered").id;
+        expiries.iter().for_each(|expiry| self.fence_owners(tables, &expiry.events, cx));
         for Expiry { time, mut events } in expiries {
             let is_early = time.clock == DueClock::Log && cx.log.log_time_ns(cx.now_ns) < time.ns;
             assert!(!is_early, "the entry of an expiry has at least the row's time");
@@ -122,7 +124,7 @@ impl<C: Clock> Publishing<C> {
         if was_empty {
             self.batch_clock.open(cx.now_ns, cx.now_ns);
         }
-        self.note_rows(id, events, cx);
+        self.note_rows(events);
         Ok(())
     }
 
@@ -141,7 +143,7 @@ impl<C: Clock> Publishing<C> {
             return Err("a row can't be delayed; delay an event whose consumer writes the row".to_owned());
         }
         self.states.update(&self.producers);
-        match self.states.owner_of(row.table) {
+        match self.states.owners_of(row.table).next() {
             Some(consumer) => Err(format!(
                 "rows of '{}' can't expire, because it is the state of the consumer '{consumer}'; use another table",
                 row.table

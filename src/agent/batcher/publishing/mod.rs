@@ -8,6 +8,7 @@
 //! The table changes only by committed entries, but the original of a duplicate may not be committed yet. So the leader also records its
 //! open batch and its appended entries, in an *overlay* of the table. It drops the overlay when it loses leadership.
 
+mod bindings;
 mod commit;
 mod consumers;
 mod expiries;
@@ -30,7 +31,6 @@ pub use queries::Query;
 pub use waiters::WaitingRequest;
 
 use self::expiries::ExpiryQuery;
-use self::partitions::OpeningWarning;
 use self::pipeline::Pipeline;
 use self::positions::OpenPositions;
 use self::programs::Programs;
@@ -126,13 +126,11 @@ pub struct Publishing<C> {
     waiters: Waiters,
     /// The last program of each consumer, to decide whether its end counts as a failed attempt.
     programs: Programs,
-    /// By the hash of the consumer, and of its filters, its state or its start.
-    opening_warnings: BTreeMap<u64, OpeningWarning>,
     /// The queries that wait until a quorum has confirmed this leader.
     queries: Queries,
     /// The transactions and compare-and-set requests that wait for the tables.
     conditions: Conditions,
-    /// The last writes of other producers to the tables that consumers use as their state.
+    /// The tables that consumers use as their state.
     states: States,
     /// The leader's question to its tables about due timers.
     due: ExpiryQuery,
@@ -168,7 +166,6 @@ impl<C: Clock> Publishing<C> {
             opened: Vec::new(),
             waiters: Waiters::new(applied.index),
             programs: Programs::default(),
-            opening_warnings: BTreeMap::new(),
             queries: Queries::default(),
             conditions: Conditions::default(),
             states: States::default(),
@@ -268,6 +265,11 @@ impl<C: Clock> Publishing<C> {
                     refuse_events(&frame, sequence, code, Some(text.into()), cx);
                     break;
                 }
+                Err(code @ PublishErrorCode::NotAllowed) if self.may_use(&frame) => {
+                    let text = self.obstacle_to_state(frame.producer_id, &frame.events[at..]);
+                    refuse_events(&frame, sequence, code, text.map(Box::from), cx);
+                    break;
+                }
                 Err(code) => {
                     let refusal = cx.refusal_of_puts.as_ref().filter(|refusal| refusal.code == code);
                     let text = refusal.map(|refusal| refusal.text[..].into());
@@ -357,12 +359,17 @@ impl<C: Clock> Publishing<C> {
         if let Some(refusal) = cx.refusal_of_rows(event.encoded) {
             return Err(refusal.code);
         }
+        if self.obstacle_to_state(frame.producer_id, event.encoded).is_some() {
+            return Err(PublishErrorCode::NotAllowed);
+        }
+        self.fence_owners(frame.producer_id, event.encoded, cx);
         // While puts can be refused, each event needs its own check, so no following events are added.
-        let following = if cx.refusal_of_puts.is_some() { &[] } else { &frame.events[end..] };
+        let following =
+            if cx.refusal_of_puts.is_some() { &[] } else { self.without_states(&frame.events[end..]) };
         // Before the cluster's first row, this appends the entry that begins the tables.
         self.begin_tables(cx);
         let bytes = self.add_to_batch(frame, event, hashed, following, cx)?;
-        self.note_rows(frame.producer_id, &frame.events[end - event.encoded.len()..end + bytes], cx);
+        self.note_rows(&frame.events[end - event.encoded.len()..end + bytes]);
         Ok(end + bytes)
     }
 
@@ -482,6 +489,7 @@ impl<C: Clock> Publishing<C> {
 
     /// The producers' table learns of an entry that is not committed yet, to recognize duplicates of its events.
     pub fn note_appended(&mut self, entry: &Entry, cx: &Context) {
+        self.states.note_appended(&entry.view(), &self.producers);
         if let Err(error) = self.producers.note_appended(&entry.view()) {
             cx.control.fail(Fatal::Unknown(format!("cannot use the entry at {}: {error}", entry.id())));
         }
@@ -490,12 +498,13 @@ impl<C: Clock> Publishing<C> {
     /// Drops the overlay, because a truncation has removed uncommitted entries.
     pub fn forget_appended(&mut self) {
         self.producers.drop_overlay();
+        self.states = States::default();
     }
 
     /// The new leader commits the entries that it already has, so it must recognize duplicates of their events.
     pub fn start_leading(&mut self, cx: &Context) {
         self.elected_ns = cx.now_ns;
-        self.producers.drop_overlay();
+        self.forget_appended();
         let state = self.position(&cx.log).index;
         let last = cx.log.last().index;
         let mut index = cx.log.applied().index.max(state).next();
@@ -512,9 +521,8 @@ impl<C: Clock> Publishing<C> {
 
     /// After a loss of leadership: tells waiting clients to retry with the next leader.
     pub fn stop_leading(&mut self, cx: &mut Context) {
-        self.producers.drop_overlay();
+        self.forget_appended();
         self.programs = Programs::default();
-        self.states = States::default();
         self.due.close();
         self.batch_clock.clear();
         self.pipeline = Pipeline::default();

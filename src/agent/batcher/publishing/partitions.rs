@@ -1,4 +1,4 @@
-//! Treats all partitions of a consumer as one: creates and deletes them in one step, and reports a change of their topics.
+//! Treats all partitions of a consumer as one: creates and deletes them in one step.
 //!
 //! Several workers can create a shared consumer at the same time, each with another start. If each one stored the start of its own
 //! partitions, some partitions would skip events that others handle. So a worker opens nothing before the leader has stored a start
@@ -11,34 +11,17 @@ use super::producers::{check_name, consumer_row};
 use super::{Publishing, WaitingRequest, accepts_events};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
-use crate::base::checksum::hash64;
-use crate::base::clock::{Clock, NS_PER_S};
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::shell::reset_command;
+use crate::base::clock::Clock;
+use crate::base::ids::{LogIndex, Offset, ProducerId};
 use crate::entry::{
-    OpenProducer, PARTITIONS, Passing, consumer_of, encode_delete_producer, encode_open_producer,
-    partition_name,
+    Binding, OpenProducer, PARTITIONS, Passing, encode_delete_producer, encode_open_producer, partition_name,
 };
 use crate::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage};
-use crate::stream::{ConsumerState, KnownProducer, TopicFilter};
-
-/// The shortest time between two warnings about one consumer and filter, or state.
-const WARNING_INTERVAL_NS: u64 = 10 * NS_PER_S;
-
-/// A recent warning that a consumer may have dropped a topic, or has changed its state.
-pub(super) struct OpeningWarning {
-    /// The offset for the reset that it has advised.
-    position: Offset,
-    logged_ns: u64,
-}
+use crate::stream::{ConsumerState, KnownProducer};
 
 /// The committed state of a consumer that has a position.
 fn placed_state(known: &KnownProducer<'_>) -> Option<ConsumerState> {
     known.consumer.filter(|state| state.position > Offset::ZERO && !known.is_service)
-}
-
-fn hash_texts(texts: &[&str]) -> u64 {
-    texts.iter().fold(0, |hash, text| hash64(hash, text.as_bytes()))
 }
 
 fn partition_names(consumer: &str) -> impl Iterator<Item = String> {
@@ -46,6 +29,16 @@ fn partition_names(consumer: &str) -> impl Iterator<Item = String> {
 }
 
 impl<C: Clock> Publishing<C> {
+    /// The names and ids under which a consumer has positions, as of the end of the log. They are in the order of the partitions.
+    pub(super) fn list_partitions(&self, consumer: &str) -> Vec<(String, ProducerId)> {
+        let find = |name: String| {
+            let id = self.producers.find(&name).filter(|known| known.consumer.is_some())?.id;
+            Some((name, id))
+        };
+        find(consumer.to_owned())
+            .map_or_else(|| partition_names(consumer).filter_map(find).collect(), |plain| vec![plain])
+    }
+
     /// Gives a start to the consumer, or to each of its partitions. Stored positions stay. The reply has the lowest position.
     pub fn create_consumer(
         &mut self,
@@ -92,8 +85,10 @@ impl<C: Clock> Publishing<C> {
                     next_sequence: known.next_sequence,
                     position: state.position,
                     attempts: state.attempts,
+                    replay: state.replay,
                 };
-                return cx.answer(reply_to.connection, &ServerMessage::ConsumerOpened(opened));
+                let opened = Box::new(ServerMessage::ConsumerOpened(opened));
+                return cx.reply(BatcherReply::Opened { connection: reply_to.connection, opened });
             }
             start.consumer = Some(state.position);
             start.passing = state.passing;
@@ -139,7 +134,7 @@ impl<C: Clock> Publishing<C> {
                 self.append_deletions(&names[..done], cx);
                 return self.refuse_for_space(reply_to, error, cx);
             }
-            let reset = OpenProducer { name, filter: "", ..start };
+            let reset = OpenProducer { name, binding: Binding::NONE, ..start };
             for body in [open, reset] {
                 last_index = self.append_request(cx, |context| {
                     encode_open_producer(context, body).expect("the name is valid")
@@ -153,87 +148,11 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Warns if a program opens this name with another state than the stored one, or with a first one. `table` is empty for no state.
-    ///
-    /// The program warns too, unless it may not read the stored table, or has started together with the other program.
-    pub fn warn_of_replaced_state(&mut self, name: &str, table: &str, now_ns: u64) {
-        let Some(known) = self.producers.find(name) else { return };
-        let stored = self.producers.state_of(known.id).unwrap_or("");
-        let placed = placed_state(&known);
-        if stored == table || (stored.is_empty() && placed.is_none()) {
-            return;
-        }
-        let consumer = consumer_of(name);
-        // The partitions of a shared consumer have different positions.
-        let position = placed.filter(|_| name == consumer).map(|state| state.position);
-        let at_offset = position.map(|position| format!(" at offset {position}")).unwrap_or_default();
-        let warning = match stored {
-            "" => format!(
-                "a program continues consumer '{consumer}'{at_offset} with the state '{table}', but the previous program had no state. \
-                 So the table lacks the events that the previous program has handled, unless a reset repeats them. Stop any copy that \
-                 still runs without the state"
-            ),
-            // A reset would be the wrong advice: the right program may continue before anybody reads this, and would count events twice.
-            _ => format!(
-                "a program continues consumer '{consumer}'{at_offset} without its state, the table '{stored}'. So the table lacks the \
-                 events that this program handles. If that is a mistake, stop the program, and correct the table's rows for these events"
-            ),
-        };
-        if self.note_warning(hash_texts(&[&warning]), Offset::ZERO, now_ns) {
-            tracing::warn!("{warning}");
-        }
-    }
-
-    /// Returns whether this warning must be logged. A worker opens its partitions one by one, and needs only one warning. After a reset,
-    /// the offset that a recent warning has advised can be too high.
-    fn note_warning(&mut self, subject: u64, position: Offset, now_ns: u64) -> bool {
-        self.opening_warnings.retain(|_, warning| now_ns < warning.logged_ns + WARNING_INTERVAL_NS);
-        if self.opening_warnings.get(&subject).is_some_and(|warning| warning.position <= position) {
-            return false;
-        }
-        self.opening_warnings.insert(subject, OpeningWarning { position, logged_ns: now_ns });
-        true
-    }
-
-    /// Warns if a program opens this name with a filter that may lack topics of the stored one.
-    ///
-    /// Programs that run at the same time warn of different filters themselves. Only the leader sees it if they follow each other.
-    pub fn warn_of_dropped_topics(&mut self, name: &str, filter: &str, now_ns: u64) {
-        let Some(known) = self.producers.find(name).filter(|_| filter != "*") else { return };
-        let stored = self.producers.filter_of(known.id);
-        let is_covered = |(stored, new): (TopicFilter, TopicFilter)| {
-            stored.parts().iter().all(|part| new.parts().iter().any(|new| new.covers(part)))
-        };
-        if stored
-            .and_then(TopicFilter::parse_list)
-            .zip(TopicFilter::parse_list(filter))
-            .is_some_and(is_covered)
-        {
-            return;
-        }
-
-        let consumer = consumer_of(name);
-        let names = partition_names(consumer).chain([name.to_owned()]);
-        let states = names.filter_map(|name| placed_state(&self.producers.find(&name)?));
-        let Some(lowest) = states.map(|state| state.position).min() else { return };
-        let subject = hash_texts(&[consumer, filter, stored.unwrap_or("")]);
-        let earlier = match stored {
-            Some(stored) => format!("instead of '{}'", stored.escape_debug()),
-            None => "(its earlier topics are not stored, so they may differ)".to_owned(),
-        };
-        if !self.note_warning(subject, lowest, now_ns) {
-            return;
-        }
-        tracing::warn!(
-            "a program continues consumer '{consumer}' with the topics '{}' {earlier}. If it lacks a topic by mistake, first run it \
-             once with the right topics, and then `{}`. If this is that run, use the offset of the earlier warning",
-            filter.escape_debug(),
-            reset_command(consumer, lowest)
-        );
-    }
-
     /// Deletes a consumer, or all partitions of a shared consumer. The reply has the last of them.
     pub fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str, cx: &mut Context) {
+        if let Some(text) = self.obstacle_to_deletion(name).filter(|_| accepts_events(cx)) {
+            return cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
+        }
         let find_consumer = |name: &str| self.producers.find(name).filter(|known| known.consumer.is_some());
         let names = Vec::from_iter(partition_names(name).filter(|name| find_consumer(name).is_some()));
         // `delete_position` also sends the refusals.

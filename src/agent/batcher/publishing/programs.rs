@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use crate::agent::rings::commands::ConnectionId;
 use crate::base::clock::NS_PER_S;
-use crate::base::ids::{Epoch, ProducerId};
+use crate::base::ids::{Epoch, Offset, ProducerId};
 
 /// Only a crash within this time after the start counts. A program begins with the event that ended the last one, so a bad event crashes it
 /// early.
@@ -23,6 +23,8 @@ const REFUSED_NS: u64 = 2 * NS_PER_S;
 struct Program {
     epoch: Epoch,
     connection: ConnectionId,
+    /// The highest position that came with outputs since the consumer was last reset. It may be uncommitted.
+    position: Offset,
     /// When the consumer was last opened, or else when this leader got its first request.
     opened_ns: u64,
     /// The connection has closed within `START_NS` after `opened_ns`, and not just after a refusal.
@@ -58,7 +60,14 @@ impl Programs {
         connection: ConnectionId,
         now_ns: u64,
     ) {
-        let new = |opened_ns| Program { epoch, connection, opened_ns, has_died: false, attempt_counts: true };
+        let new = |opened_ns| Program {
+            epoch,
+            connection,
+            position: Offset::ZERO,
+            opened_ns,
+            has_died: false,
+            attempt_counts: true,
+        };
         let program = self.all.entry(consumer).or_insert_with(|| new(now_ns));
         if program.epoch != epoch {
             *program = new(program.opened_ns);
@@ -68,6 +77,19 @@ impl Programs {
             program.connection = connection;
             program.has_died = false;
         }
+    }
+
+    /// The leader has taken outputs with this position.
+    pub fn note_position(&mut self, consumer: ProducerId, position: Offset) {
+        self.all.entry(consumer).and_modify(|program| program.position = program.position.max(position));
+    }
+
+    pub fn forget_position(&mut self, consumer: ProducerId) {
+        self.all.entry(consumer).and_modify(|program| program.position = Offset::ZERO);
+    }
+
+    pub fn position_of(&self, consumer: ProducerId) -> Offset {
+        self.all.get(&consumer).map_or(Offset::ZERO, |program| program.position)
     }
 
     /// Whether a program has sent a position of this consumer to this leader.

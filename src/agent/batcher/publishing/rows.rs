@@ -7,20 +7,19 @@
 //! key has changed, the leader retries. Otherwise `transactions.rs` stores the request's events, or reports a conflict.
 //!
 //! The tables apply only the rows after the entry `begin_tables`, so this file appends that entry before the first row. It also notes each
-//! new row for the due timers, and for the consumers that cache a table (`states.rs`).
+//! new row for the due timers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::Publishing;
-use super::states::Writer;
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{ConnectionId, PublishFrame};
 use crate::agent::service::Question;
 use crate::base::checksum::hash64;
 use crate::base::clock::{Clock, NS_PER_S};
-use crate::base::ids::{Offset, ProducerId};
-use crate::entry::{RowChange, TIMERS_PRODUCER, checked_events, consumer_of, encode_begin_tables};
+use crate::base::ids::Offset;
+use crate::entry::{RowChange, checked_events, encode_begin_tables};
 use crate::protocol::client::{Condition, PublishErrorCode};
 
 /// A condition that waits longer is refused for now. Otherwise such requests could take the memory of all publishers.
@@ -133,24 +132,10 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Records the rows that have just joined the open batch. They can outdate conditions, due timers, and the caches of consumers.
-    pub(super) fn note_rows(&mut self, producer: ProducerId, events: &[u8], cx: &Context) {
+    /// Records the rows that have just joined the open batch. They can outdate conditions and due timers.
+    pub(super) fn note_rows(&mut self, events: &[u8]) {
         self.conditions.note_taken(events);
         self.due.note_taken(events);
-        let last = self.last_taken();
-        let Self { states, producers, .. } = self;
-        states.update(producers);
-        if !states.is_empty() {
-            let name = consumer_of(producers.name_of(producer).unwrap_or(TIMERS_PRODUCER));
-            let writer = Writer { name, state: producers.state_of(producer) };
-            states.note_taken(events, writer, last, cx.now_ns);
-        }
-    }
-
-    /// Returns an offset after which only this consumer has written the table.
-    pub fn watch_other_writes(&mut self, table: &str, consumer: &str) -> Offset {
-        let last = self.last_taken();
-        self.states.ask(table, consumer, last)
     }
 
     /// The offset of the last event in the log or in the open batch.

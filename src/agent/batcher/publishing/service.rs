@@ -5,8 +5,8 @@
 //! log, so each output is stored once, also after an election.
 //!
 //! Each method can seal the open batch, append entries to the log, and record them as uncommitted in the producers' table. An output that
-//! is a row can also begin the tables. Like a publisher's row, it is noted for the waiting conditions, for the timers that are about to
-//! fire, and for the consumer whose state it changes.
+//! is a row can also begin the tables. Like a publisher's row, it is noted for the waiting conditions, and for the timers that are about
+//! to fire. It fences the consumer whose state it changes.
 
 use super::consumers::{Outputs, count_dead_letters};
 use super::{Publishing, accepts_events};

@@ -1,140 +1,156 @@
-//! The tables that consumers use as their state, and when another producer has last written them.
+//! Protects the tables that consumers use as their state (decision 0028).
 //!
-//! A consumer caches rows, and asks twice a second whether another producer has made its cache stale (decision 0028).
+//! A consumer caches its rows, and would overwrite the change of another writer. So the leader refuses such a row before it joins the
+//! batch. Three kinds of rows must be stored anyway: an operator's correction, the output of a service, and an expiry. Before these, the
+//! leader *fences* the consumer: it opens each partition again. The program's writes from the old cache are then refused.
 //!
-//! Only the leader keeps this record, in memory. If it has seen no such write, it answers a consumer's first question with its last
-//! event. That is safe: at worst, the consumer drops a valid cache.
-//!
-//! The leader also warns of each other writer, because a writer can miss its own warning. For example, it may lack the permission to
-//! read the table. The leader can't know whether a consumer still uses its cache, so it warns for stopped consumers too.
+//! The fence precedes the row in the log, so no failover keeps the row alone. All answers include the uncommitted entries.
 
 use std::collections::BTreeMap;
 
-use crate::base::clock::NS_PER_S;
+use super::Publishing;
+use crate::agent::batcher::context::Context;
+use crate::base::clock::Clock;
 use crate::base::ids::{Offset, ProducerId};
-use crate::entry::{EntryKind, EntryView, checked_events, consumer_of};
+use crate::base::limits::BATCH_EVENTS_MAX;
+use crate::entry::{
+    Binding, CORRECTION_ATTRIBUTE, EntryKind, EntryView, EventView, OpenProducer, checked_events,
+    consumer_of, encode_open_producer, raw_events,
+};
 use crate::stream::Producers;
 
-/// The shortest time between two warnings about one consumer.
-const WARNING_INTERVAL_NS: u64 = 60 * NS_PER_S;
-
 #[derive(Default)]
-struct Watch {
-    /// No other producer has written a row after this event. `None`: this leader has seen no question and no such write.
-    written: Option<Offset>,
-    next_warning_ns: u64,
+struct Owner {
+    /// No program has opened the consumer since this leader has fenced it.
+    is_fenced: bool,
 }
 
-/// The producer of some rows.
-#[derive(Clone, Copy)]
-pub(super) struct Writer<'a> {
-    /// For a partition, the name of its consumer.
-    pub name: &'a str,
-    /// A publisher can have the name of a shared consumer, so the name alone doesn't identify an owner.
-    pub state: Option<&'a str>,
-}
-
-/// The consumer that this entry opens or deletes, with its state before the entry.
-pub(super) fn find_affected_state(
-    entry: &EntryView<'_>,
-    producers: &Producers,
-) -> Option<(ProducerId, String)> {
-    // `Producers::apply` reports an entry that can't be decoded.
-    let id = match entry.header().kind {
-        EntryKind::OpenProducer => producers.committed_id_of(entry.open_producer().ok()?.name)?,
-        EntryKind::DeleteProducer => entry.deleted_producer().ok()?,
-        _ => return None,
-    };
-    Some((id, producers.state_of(id)?.to_owned()))
-}
-
-/// The consumers of each table.
+/// The consumers of each table. Only data of release 0.5 can have several for one table.
 #[derive(Default)]
 pub(super) struct States {
-    by_table: BTreeMap<Box<str>, BTreeMap<Box<str>, Watch>>,
-    /// There is exactly one watch for each state of a committed consumer. On a follower, this is false.
+    by_table: BTreeMap<Box<str>, BTreeMap<Box<str>, Owner>>,
+    /// False: `by_table` must be computed again.
     is_current: bool,
 }
 
 impl States {
-    /// Returns an event after which only this consumer has written the table. `last` is the last event that the leader has taken.
-    pub fn ask(&mut self, table: &str, consumer: &str, last: Offset) -> Offset {
-        *self.watch(table, consumer).written.get_or_insert(last)
-    }
-
-    /// Adds the watch if it is missing.
-    fn watch(&mut self, table: &str, consumer: &str) -> &mut Watch {
-        self.by_table.entry(table.into()).or_default().entry(consumer.into()).or_default()
-    }
-
-    /// Call this when the opening of a producer is committed.
-    pub fn note_opened(&mut self, id: ProducerId, producers: &Producers) {
-        if self.is_current
-            && let Some(table) = producers.state_of(id)
-            && let Some(name) = producers.name_of(id)
-        {
-            // The warning for a harmless write during the consumer's stop must not hide the next one.
-            self.watch(table, consumer_of(name)).next_warning_ns = 0;
-        }
-    }
-
-    /// Call this when a consumer may have lost its state. Other partitions can still have it, so only a search can tell.
-    pub const fn invalidate(&mut self) {
-        self.is_current = false;
-    }
-
-    /// Watches exactly the states of the committed consumers. Known watches keep their last write, and can warn again at once.
-    ///
-    /// Call this before each row. It searches all consumers, but only after an election or [`invalidate`](Self::invalidate).
-    pub fn update(&mut self, producers: &Producers) {
-        if self.is_current {
+    /// Call this before the producers' table learns of an appended entry.
+    pub fn note_appended(&mut self, entry: &EntryView<'_>, producers: &Producers) {
+        if !self.is_current {
             return;
         }
-        let known = std::mem::take(&mut self.by_table);
-        for producer in producers.consumers_after("") {
-            let Some(table) = producers.state_of(producer.id) else { continue };
-            let consumer = consumer_of(producer.name);
-            let written = known.get(table).and_then(|watches| watches.get(consumer)?.written);
-            self.watch(table, consumer).written = written;
+        // `Producers::note_appended` reports an entry that can't be decoded.
+        match entry.header().kind {
+            EntryKind::OpenProducer => {
+                entry.open_producer().into_iter().for_each(|open| self.note_opening(open, producers))
+            }
+            EntryKind::DeleteProducer => {
+                self.is_current = entry.deleted_producer().is_ok_and(|id| producers.state_of(id).is_none());
+            }
+            _ => {}
         }
-        self.is_current = true;
     }
 
-    /// The first consumer whose state is this table.
-    pub fn owner_of(&self, table: &str) -> Option<&str> {
-        self.by_table.get(table)?.keys().next().map(AsRef::as_ref)
+    fn note_opening(&mut self, open: OpenProducer<'_>, producers: &Producers) {
+        // A publisher has no state, and a reset keeps the state.
+        if open.consumer != Some(Offset::ZERO) {
+            return;
+        }
+        let table = open.binding.table;
+        let old_table = producers.find(open.name).and_then(|known| producers.state_of(known.id));
+        // Other partitions can still have the old table, so only a search can tell.
+        self.is_current = old_table.is_none_or(|old_table| old_table == table);
+        if !table.is_empty() {
+            self.add(table, open.name);
+        }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.by_table.is_empty()
+    fn add(&mut self, table: &str, name: &str) {
+        self.by_table.entry(table.into()).or_default().insert(consumer_of(name).into(), Owner::default());
     }
 
-    /// The leader has taken these events of `writer`, up to the offset `last`.
-    pub fn note_taken(&mut self, events: &[u8], writer: Writer<'_>, last: Offset, now_ns: u64) {
-        // `done` is the last topic whose watches are up to date, so its further events can be skipped.
-        let mut done = "";
-        for event in checked_events(events) {
-            if event.topic == done {
-                continue;
+    /// Call this before each question. It searches all consumers, but only after an election, or when one has lost its state.
+    pub fn update(&mut self, producers: &Producers) {
+        if !self.is_current {
+            self.by_table.clear();
+            for known in producers.all_consumers() {
+                producers.state_of(known.id).into_iter().for_each(|table| self.add(table, known.name));
             }
-            let is_owner = |consumer: &str| writer.state == Some(event.topic) && consumer == writer.name;
-            let watches = self.by_table.get_mut(event.topic).into_iter().flatten();
-            let mut others = watches.filter(|(consumer, _)| !is_owner(consumer)).peekable();
-            if others.peek().is_some() && event.row().is_none() {
-                continue;
-            }
-            done = event.topic;
-            for (consumer, watch) in others {
-                watch.written = Some(last);
-                if now_ns >= watch.next_warning_ns {
-                    watch.next_warning_ns = now_ns + WARNING_INTERVAL_NS;
-                    tracing::warn!(
-                        "'{}' writes the table '{done}', which is the state of the consumer '{consumer}'; write it only while that \
-                         consumer is stopped. Further writes in the next minute may get no warning",
-                        writer.name
-                    );
-                }
+            self.is_current = true;
+        }
+    }
+
+    /// The consumers whose state is this table.
+    pub fn owners_of(&self, table: &str) -> impl Iterator<Item = &str> {
+        assert!(self.is_current, "the owners are up to date");
+        self.by_table.get(table).into_iter().flat_map(BTreeMap::keys).map(AsRef::as_ref)
+    }
+}
+
+impl<C: Clock> Publishing<C> {
+    /// The rows among these events that change the state of another consumer than `writer`.
+    fn find_foreign_rows<'a>(&self, writer: ProducerId, events: &'a [u8]) -> Vec<EventView<'a>> {
+        if self.states.by_table.is_empty() {
+            return Vec::new();
+        }
+        let own = self.producers.binding_of(writer).table;
+        let is_foreign =
+            |event: &EventView<'_>| event.topic != own && self.states.by_table.contains_key(event.topic);
+        checked_events(events).filter(|event| is_foreign(event) && event.row().is_some()).collect()
+    }
+
+    /// Why the leader refuses these events of a client.
+    pub(super) fn obstacle_to_state(&mut self, writer: ProducerId, events: &[u8]) -> Option<String> {
+        self.states.update(&self.producers);
+        let rows = self.find_foreign_rows(writer, events);
+        let table = rows.iter().find(|row| row.attributes.get(CORRECTION_ATTRIBUTE).is_none())?.topic;
+        let owner = self.states.owners_of(table).next()?;
+        Some(format!(
+            "the table '{table}' is the state of the consumer '{owner}', so only that consumer can write it; send it an event, or \
+             correct the rows with `tercet table` and --force"
+        ))
+    }
+
+    /// Call this before the events join the batch. It can seal the batch.
+    pub(super) fn fence_owners(&mut self, writer: ProducerId, events: &[u8], cx: &mut Context) {
+        self.states.update(&self.producers);
+        for row in self.find_foreign_rows(writer, events) {
+            let owners = self.states.by_table[row.topic].iter().filter(|(_, owner)| !owner.is_fenced);
+            for consumer in Vec::from_iter(owners.map(|(name, _)| name.clone())) {
+                self.fence(&consumer, cx);
+                let owner =
+                    self.states.by_table.get_mut(row.topic).and_then(|owners| owners.get_mut(&consumer));
+                owner.expect("a fence keeps the state").is_fenced = true;
+                let writer = self.producers.name_of(writer).unwrap_or("an expiry");
+                tracing::info!(
+                    "'{writer}' changes the table '{}', so consumer '{consumer}' must open it again",
+                    row.topic
+                );
             }
         }
+    }
+
+    fn fence(&mut self, consumer: &str, cx: &mut Context) {
+        for (name, id) in self.list_partitions(consumer) {
+            let binding: Binding<Box<str>> = self.producers.binding_of(id).to_owned();
+            let open =
+                OpenProducer { consumer: Some(Offset::ZERO), binding: binding.borrowed(), ..name[..].into() };
+            self.programs.remove(id);
+            self.append_request(cx, |context| {
+                encode_open_producer(context, open).expect("the name is valid")
+            });
+        }
+    }
+
+    /// The first of these events that can join a batch together, and that need no check because their topics are no states.
+    pub(super) fn without_states<'a>(&self, events: &'a [u8]) -> &'a [u8] {
+        assert!(self.states.is_current, "the owners are up to date");
+        if self.states.by_table.is_empty() {
+            return events;
+        }
+        let plain = raw_events(events).take(BATCH_EVENTS_MAX);
+        let plain =
+            plain.take_while(|(event, bytes)| !self.states.by_table.contains_key(event.topic_text(bytes)));
+        &events[..plain.map(|(event, _)| event.event_bytes()).sum()]
     }
 }

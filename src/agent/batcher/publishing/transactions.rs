@@ -83,6 +83,8 @@ impl<C: Clock> Publishing<C> {
         {
             self.use_up_sequences(&frame, count_known_id(original.differs_from(id), cx), cx);
             self.answer_without_storing(frame, cx);
+        } else if let Some(text) = self.obstacle_to_state(frame.producer_id, &frame.events) {
+            Self::refuse_frame(frame, PublishErrorCode::NotAllowed, text, cx);
         } else if !holds {
             cx.counters.conflicts.increment();
             self.use_up_sequences(&frame, Skip::Plain, cx);
@@ -132,6 +134,7 @@ impl<C: Clock> Publishing<C> {
     ) -> Result<(), PublishErrorCode> {
         let id = frame.producer_id;
         if frame.rows != Rows::None {
+            self.fence_owners(id, &frame.events, cx);
             self.begin_tables(cx);
         }
         // If this producer has used up sequences without events, their `advance` entry must precede its next event.
@@ -154,7 +157,7 @@ impl<C: Clock> Publishing<C> {
         }
         self.producers.stage(id, first_sequence(frame), count);
         self.batch.add_run(frame.connection, ack_all(frame, Offset(place), AckKind::Written));
-        self.note_rows(id, &frame.events, cx);
+        self.note_rows(&frame.events);
         if self.batch.events.is_full() {
             self.seal_batch(cx);
         }

@@ -5,7 +5,7 @@
 //! `publishing/rows.rs`. The batcher itself lists the consumers that use a table as their state.
 //!
 //! This file has no state of its own. It replies to clients, and queues questions for the tables. Through `publishing`, it appends rows
-//! whose conditions hold, and starts to watch tables for writes. Checking a row with a due time advances `cx.now_ns`.
+//! whose conditions hold. Checking a row with a due time advances `cx.now_ns`.
 
 use crate::agent::batcher::context::{Refusal, explain_old_version};
 use crate::agent::batcher::publishing::Query;
@@ -137,14 +137,7 @@ impl<C: Clock> Batcher<C> {
         limited: Option<&LimitedClient>,
     ) {
         if read.kind == ReadKind::Owners {
-            // Only a confirmed leader knows all writes.
-            let asks_for_writes = offset.is_none()
-                && !read.table.is_empty()
-                && !read.key.is_empty()
-                && limited.is_none_or(|client| client.may_read(read.table));
-            if !asks_for_writes {
-                return self.list_owners(reply_to, &read, limited, false);
-            }
+            return self.list_owners(reply_to, &read, limited);
         }
         // A list of tables or timers must show a restricted client only the topics that it may read.
         let lister = limited.filter(|_| matches!(read.kind, ReadKind::Tables | ReadKind::Timers));
@@ -158,12 +151,7 @@ impl<C: Clock> Batcher<C> {
 
     /// Continues a read of the current value, after a quorum has confirmed this leader.
     pub(in super::super) fn read_current_table(&mut self, reply_to: ReplyTo, read: Box<ClientRead>) {
-        if read.request().kind == ReadKind::Owners {
-            // `read_table` has checked the client's permissions already.
-            self.list_owners(reply_to, &read.request(), None, true);
-        } else {
-            self.query_tables(reply_to, self.cx.log.applied().last_offset(), read);
-        }
+        self.query_tables(reply_to, self.cx.log.applied().last_offset(), read);
     }
 
     fn query_tables(&mut self, reply_to: ReplyTo, offset: Offset, read: Box<ClientRead>) {
@@ -188,14 +176,8 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Replies with the *owners*: the consumers that use `read.table` as their state, and have the name `read.key`. An empty table or key
-    /// matches all. With `has_writes`, the leader also watches for, and reports, writes of other producers to these tables.
-    fn list_owners(
-        &mut self,
-        reply_to: ReplyTo,
-        read: &TableRead<'_>,
-        limited: Option<&LimitedClient>,
-        has_writes: bool,
-    ) {
+    /// matches all.
+    fn list_owners(&mut self, reply_to: ReplyTo, read: &TableRead<'_>, limited: Option<&LimitedClient>) {
         let producers = self.publishing.producers();
         let name = str::from_utf8(read.key).unwrap_or_default();
         // `consumers_after` excludes its argument. So the search starts at the name without its last character, and finds the name and its
@@ -211,16 +193,11 @@ impl<C: Clock> Batcher<C> {
                 && (read.key.is_empty() || read.key == name.as_bytes())
                 && limited.is_none_or(|client| client.may_read(table))
         });
-        let mut owners = Vec::from_iter(owners.into_iter().map(|(consumer, table)| Owner {
-            consumer: consumer.to_owned(),
-            table: table.to_owned(),
-            other_write: Offset::ZERO,
-        }));
-        if has_writes {
-            for owner in &mut owners {
-                owner.other_write = self.publishing.watch_other_writes(&owner.table, &owner.consumer);
-            }
-        }
+        let owners = Vec::from_iter(
+            owners
+                .into_iter()
+                .map(|(consumer, table)| Owner { consumer: consumer.to_owned(), table: table.to_owned() }),
+        );
         let answer = &encode_list(owners, QUERY_BYTES_MAX);
         let offset = self.cx.log.applied().last_offset();
         let outcome = QueryOutcome::Answered { offset, answer };

@@ -1,7 +1,4 @@
 //! `tercet consumer` shows the consumers, resets or deletes their positions in the cluster, and publishes their dead letters again.
-//!
-//! `retry` publishes as the producer `NAME/retry`, which ends an earlier retry. It records its progress in the names of further producers,
-//! which it creates and deletes (`cli/events/retry/`). It deletes no dead letter, and doesn't move the consumer.
 
 mod workers;
 
@@ -14,21 +11,19 @@ use serde_json::{Value, json};
 use crate::ReadFrom;
 use crate::base::units::age_text;
 use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::events::retry::{Retried, retry};
-use crate::cli::health::ANSWER_TIMEOUT;
 use crate::cli::health::lists::{consumer_json, consumer_with_workers_json, consumers_json};
-use crate::cli::terminal::exit::{Failure, Outcome};
+use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
-use crate::client::StateTable;
-use crate::{Cluster, ConsumerStatus, StartAt};
+use crate::ops::retry::{Retried, retry};
+use crate::{Cluster, ConsumerStatus, Reset, ResetTo};
 
 const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
 EVENTS BEHIND  events from there to the end of the log, of all topics\n\
 TIME BEHIND    time since the first of them was written; `deleted` if some of them were deleted, of any topic\n\
 IDLE           time since the position was stored, or the consumer was opened\n\
 ATTEMPTS       how often the consumer's next event was started and not finished\n\
-WAITING        age of the oldest event of its own topics that it has not handled; `unknown` if its filters aren't stored, as with over 800 bytes\n\n\
+WAITING        age of the oldest event of its own topics that it has not handled\n\n\
 A program that runs also passes events of other topics. One that is stopped does not, so it can be behind while nothing waits.\n\
 A shared consumer shows its worst partition, but the lowest IDLE. `show` and `reset` also take one partition, such as 'mailer*7'.";
 
@@ -40,18 +35,17 @@ pub enum ConsumerCommand {
     /// Show one consumer, and the programs that use it
     #[command(after_help = CONSUMER_COLUMNS)]
     Show(ConsumerOptions),
-    /// Let a consumer continue somewhere else. A program that uses it gets an error, and must open it again
+    /// Let a consumer continue somewhere else, or change its topics or its state. A program that uses it gets an error
     #[command(
-        after_help = "`earliest` is the first stored event of the consumer's topics. But if events may be missing after its position, it \
-repeats nothing, and continues with its next stored event. To repeat events then, give an offset or a time."
+        after_help = "`earliest` is the first stored event of the consumer's topics. `next` is its next stored event: it passes \
+missing events, and repeats nothing."
     )]
     Reset(ConsumerResetOptions),
     /// Delete a consumer. If a program opens it again, it is a new one
-    Delete(ConsumerOptions),
-    /// Publish the dead letters of a consumer again, to the topics where their events were
+    Delete(ConsumerDeleteOptions),
+    /// Give a consumer the events of its dead letters again. No other reader gets them
     #[command(
-        after_help = "All consumers and subscribers of these topics receive the events again, not only this consumer.\n\
-After an interruption, repeat the command: it publishes each event only once, even if that has several dead letters. An event that fails again becomes a new dead \
+        after_help = "After an interruption, repeat the command: it publishes each event only once, even if that has several dead letters. An event that fails again becomes a new dead \
 letter, and the next run publishes that one too. To leave some out, select the others with --offset."
     )]
     Retry(ConsumerRetryOptions),
@@ -69,9 +63,27 @@ pub struct ConsumerOptions {
 pub struct ConsumerResetOptions {
     #[command(flatten)]
     pub consumer: ConsumerOptions,
-    /// Where to continue: earliest, latest (only new events), an offset, a program's position, or a time
-    #[arg(long, allow_hyphen_values = true)]
-    pub to: String,
+    /// Where to continue: earliest, next, latest (only new events), an offset, a program's position, or a time
+    #[arg(long, allow_hyphen_values = true, required_unless_present_any = ["topic", "state"])]
+    pub to: Option<String>,
+    /// Its new topic, or a prefix that ends in *. Repeat it for up to 32. Its program must read at least these
+    #[arg(long)]
+    pub topic: Vec<String>,
+    /// The table with its new state, or '' for none
+    #[arg(long, value_name = "TABLE")]
+    pub state: Option<String>,
+    /// Go back although its state has rows, which then count events twice, or although it is stopped at missing events
+    #[arg(long, requires = "to")]
+    pub force: bool,
+}
+
+#[derive(Args)]
+pub struct ConsumerDeleteOptions {
+    #[command(flatten)]
+    pub consumer: ConsumerOptions,
+    /// Delete it although its state has rows. The rows stay
+    #[arg(long)]
+    pub force: bool,
 }
 
 #[derive(Args)]
@@ -130,32 +142,41 @@ fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome
             "\nit is the offset of a Kafka group; Kafka's tools show the members\n"
         ))?;
     }
-    match cluster.with_timeout(ANSWER_TIMEOUT).find_state(name) {
-        StateTable::Named(table) => {
-            output::print_stdout(format_args!("\nits state is the table '{table}'\n"))?
-        }
-        StateTable::Unknown => output::print_stdout("\nthis client can't see whether it has a state\n")?,
-        StateTable::Absent => {}
+    if let Some(binding) = cluster.find_binding(name)?.filter(|binding| !binding.filter.is_empty()) {
+        let state = if binding.table.is_empty() {
+            String::new()
+        } else {
+            format!("; its state is the table '{}'", binding.table)
+        };
+        output::print_stdout(format_args!("\nit reads '{}'{state}\n", binding.filter.escape_debug()))?;
     }
     Ok(printed)
 }
 
 fn reset(options: &ConsumerResetOptions) -> Outcome {
-    let ConsumerResetOptions { consumer: ConsumerOptions { name, cluster: options }, to } = options;
-    let to = ReadFrom::parse("--to", to)?;
+    let ConsumerResetOptions {
+        consumer: ConsumerOptions { name, cluster: options },
+        to,
+        topic,
+        state,
+        force,
+    } = options;
+    let start = to.as_deref().filter(|to| *to != "next").map(|to| ReadFrom::parse("--to", to)).transpose()?;
     let cluster = cluster(options)?;
-    if matches!(to, ReadFrom::Time(time) if time > SystemTime::now()) {
-        return Err(Failure::usage(
-            "the time in --to is in the future; use latest to continue with the next event",
-        ));
-    }
-    let to = to.check(&cluster)?;
-
-    // The old position is needed only for the warning. Its error is not returned, because an error of the reset says more.
-    let before = matches!(to, ReadFrom::At(StartAt::Latest) | ReadFrom::Time(_))
-        .then(|| cluster.consumer_status(name));
+    let to = match start {
+        Some(ReadFrom::Time(time)) if time > SystemTime::now() => {
+            return Err(Failure::usage(
+                "the time in --to is in the future; use latest to continue with the next event",
+            ));
+        }
+        Some(start) => ResetTo::Start(start.check(&cluster)?),
+        None if to.is_some() => ResetTo::Next,
+        None => ResetTo::Same,
+    };
+    let topics = &Vec::from_iter(topic.iter().map(String::as_str));
+    let reset = Reset { to, topics, state: state.as_deref(), is_forced: *force };
     let mut warnings = Vec::new();
-    let position = cluster.reset_consumer_with(name, to, &mut warnings)?;
+    let position = cluster.change_consumer_with(name, &reset, &mut warnings)?;
     print_warnings(&warnings);
     if options.json {
         output::print_json(&json!({ "name": name, "position": position }))?;
@@ -163,23 +184,11 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         let name = name.escape_debug();
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
     }
-
-    // A reset to `latest` or to a time warns, unless it skips no offset. WAITING is no proof, because it can leave out the rows of timers.
-    let skips_nothing = |old: ConsumerStatus| old.position >= Some(position);
-    if before.is_some_and(|status| !status.is_ok_and(skips_nothing)) {
-        output::print_stderr(
-            "warning: the consumer skips any unread events before that offset; a timer among them doesn't fire again",
-        );
-    }
     Ok(ExitCode::SUCCESS)
 }
 
-fn delete(options: &ConsumerOptions) -> Outcome {
-    let cluster = cluster(&options.cluster)?;
-    let mut warnings = Vec::new();
-    let deleted = cluster.delete_consumer_with(&options.name, &mut warnings);
-    print_warnings(&warnings);
-    let deleted = deleted?;
+fn delete(ConsumerDeleteOptions { consumer: options, force }: &ConsumerDeleteOptions) -> Outcome {
+    let deleted = cluster(&options.cluster)?.delete_consumer_with(&options.name, *force)?;
     if options.cluster.json {
         output::print_json(&consumer_json(&deleted))?;
     } else {
@@ -221,14 +230,16 @@ fn to_cells(consumer: &ConsumerStatus) -> Vec<String> {
 pub fn retry_letters(options: &ConsumerRetryOptions) -> Outcome {
     let ConsumerRetryOptions { consumer: ConsumerOptions { name, cluster: shown }, offset } = options;
     let retried = retry(&cluster(shown)?, name, *offset)?;
+    print_warnings(&retried.warnings);
     if shown.json {
         output::print_json(&retried.to_json(name))?;
     } else {
-        let Retried { published, published_before, .. } = retried;
+        let Retried { published, published_before, replayed, .. } = retried;
+        let replayed = if replayed > 0 { format!(", {replayed} repeated by a reset") } else { String::new() };
         let name = name.escape_debug();
         output::print_stdout(format_args!(
-            "dead letters of consumer '{name}': {published} published again now, {published_before} before\n"
+            "dead letters of consumer '{name}': {published} published again now, {published_before} before{replayed}\n"
         ))?;
     }
-    Ok(ExitCode::SUCCESS)
+    retried.describe_left_out().map_or(Ok(ExitCode::SUCCESS), |line| Err(Failure::new(FAILED, line)))
 }

@@ -28,8 +28,8 @@ use crate::cli::terminal::output::{
     Stdout, is_broken_pipe, is_stdout_remote, print_stderr, wait_until_stdout_closes,
     wait_until_stdout_is_taken, was_stdout_closed,
 };
-use crate::client::{End, Filter, explain_start_beyond_end};
-use crate::{Cluster, ErrorKind, ReadFrom, StoredEvent};
+use crate::client::{End, explain_start_beyond_end};
+use crate::{Cluster, ErrorKind, ReadFrom};
 
 #[derive(Args)]
 #[command(
@@ -42,8 +42,8 @@ The position is stored once a second, after 500 events, and at the end:\n\
 --confirm, or --count to get only some events.\n\
 - After a full disk, events since the stored position come again. Before you continue in the same file, remove \
 its incomplete last line.\n\
-- The position also passes events of other topics. So another --topic does not bring back older events. For that, run it once \
-with the new topics, and then use `tercet consumer reset`.\n\n\
+- The position also passes events of other topics. So a further --topic does not bring back older events. For that, or to \
+drop a topic, use `tercet consumer reset`.\n\n\
 With --confirm, an event is done when your program has written a line to stdin. Any line confirms, so write one after each event, and \
 nothing else. If the program ends, the event comes again. Events with several lines need --json. In bash:\n\n  \
 coproc tercet subscribe --consumer mailer --confirm\n  \
@@ -64,8 +64,8 @@ pub struct SubscribeOptions {
     /// If the time is in the future, the command waits for it [default: earliest]
     #[arg(long, allow_hyphen_values = true)]
     pub from: Option<String>,
-    /// Fail if retention has deleted events from the time in --from on. Otherwise that is only a warning
-    #[arg(long, requires = "from")]
+    /// Has no effect: an incomplete read always fails
+    #[arg(long)]
     pub strict: bool,
     /// Continue where the consumer with this name stopped, on whatever machine. The cluster stores its position. A new consumer
     /// starts at --from. While another program uses the name, this one waits
@@ -78,8 +78,8 @@ pub struct SubscribeOptions {
     /// After each event, wait for a line on stdin. Only then is the event done, and the next one printed
     #[arg(long, requires = "consumer")]
     pub confirm: bool,
-    /// Topic, or a prefix that ends in *. Repeat it for up to 32
-    #[arg(long, default_value = "*")]
+    /// Topic, or a prefix that ends in *. Repeat it for up to 32 [default: the topics of --consumer, or *]
+    #[arg(long)]
     pub topic: Vec<String>,
     /// Stop after this many events
     #[arg(long)]
@@ -96,12 +96,6 @@ pub struct SubscribeOptions {
     /// Print one JSON object per line
     #[arg(long)]
     pub json: bool,
-}
-
-impl SubscribeOptions {
-    fn filters(&self) -> Vec<&str> {
-        self.topic.iter().map(String::as_str).collect()
-    }
 }
 
 /// The longest time without a connection, or without progress towards `--until-end`.
@@ -160,7 +154,6 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
     let mut output = Output {
         out: BufWriter::with_capacity(STDOUT_BYTES, Stdout),
         printer: if options.json { Printer::Json } else { Printer::Raw },
-        filter: Filter::parse(&options.filters())?,
         confirmations: options.confirm.then(Confirmations::default),
         remaining: options.count,
         end,
@@ -238,8 +231,6 @@ fn explain_several_lines(offset: u64) -> Failure {
 struct Output {
     out: BufWriter<Stdout>,
     printer: Printer,
-    /// The topics of `--topic`. The source filters the events; this field only shows whether the user has asked for the rows of timers.
-    filter: Filter,
     /// Each event is done when a line on stdin has confirmed it.
     confirmations: Option<Confirmations>,
     /// The number of events that `--count` still allows. `None`: there is no limit.
@@ -262,9 +253,7 @@ impl Output {
         loop {
             // Once `--until-time` has passed, this gets the offset of that time from the leader, and stores it in `self.end`.
             self.end.ask_leader(cluster)?;
-            if let Some(warning) = self.end.check_clocks(cluster) {
-                print_stderr(format_args!("warning: {warning}"));
-            }
+            self.end.check_clocks(cluster)?;
             if self.failure.is_some() || self.remaining == Some(0) || self.end.is_reached(source.position()) {
                 return Ok(());
             }
@@ -370,10 +359,6 @@ impl Output {
                 return Ok(true);
             }
             wait = Duration::ZERO;
-            if self.is_hidden(&event) {
-                self.next_offset += 1;
-                continue;
-            }
             if let Some(confirmations) = &mut self.confirmations {
                 if self.printer == Printer::Raw && has_several_lines(event.body) {
                     return Err(explain_several_lines(event.offset));
@@ -396,11 +381,6 @@ impl Output {
         }
         Ok(true)
     }
-
-    /// Plain output has no topics, so the row of a timer would look like its event.
-    fn is_hidden(&self, event: &StoredEvent<'_>) -> bool {
-        self.printer == Printer::Raw && event.is_timer_row() && !self.filter.names_timers(event.topic)
-    }
 }
 
 #[cfg(test)]
@@ -415,7 +395,6 @@ mod tests {
         let mut output = Output {
             out: BufWriter::new(Stdout),
             printer: Printer::Raw,
-            filter: super::Filter::parse(&["*"]).unwrap(),
             confirmations: None,
             remaining: None,
             end: super::End::NEVER,

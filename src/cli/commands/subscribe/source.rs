@@ -25,10 +25,24 @@ pub enum Source {
 impl Source {
     /// Also returns the end of the read. Prints the warnings, and says so if `--from` has no effect, because the consumer is known.
     pub fn open(options: &SubscribeOptions, cluster: &Cluster, from: ReadFrom) -> Result<(Self, End), Error> {
-        let filters = options.filters();
-        let log_end = if options.until_end { LogEnd::OfAnyNode } else { LogEnd::Follow };
+        let stored = options.consumer.as_ref().map(|name| cluster.find_binding(name)).transpose()?.flatten();
+        // The leader would accept this as the first opening after an upgrade, and forget the state.
+        if let Some((name, stored)) =
+            options.consumer.as_ref().zip(stored.as_ref().filter(|it| !it.table.is_empty()))
+        {
+            let table = &stored.table;
+            let text = format!(
+                "consumer '{name}' has the state '{table}', which would lack the printed events; use --from instead of --consumer"
+            );
+            return Err(Error::NeedsChoice { text });
+        }
+        let filters = match &options.topic[..] {
+            [] => stored.as_ref().map_or("*", |stored| &stored.filter).split(' ').collect(),
+            topics => Vec::from_iter(topics.iter().map(String::as_str)),
+        };
+        let log_end = if options.until_end { LogEnd::OfNamedNode } else { LogEnd::Follow };
         let until = Until { offset: options.until_offset, time: options.until_time, log_end };
-        let read = Read { filters: &filters, from, is_strict: options.strict, until };
+        let read = Read { filters: &filters, from, until };
         let Some(name) = &options.consumer else {
             let Reading { mut subscriber, warnings, .. } = cluster.open_read(&read)?;
             print_warnings(&warnings);

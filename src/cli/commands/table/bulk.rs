@@ -28,8 +28,8 @@ use crate::{Cluster, Table};
 
 /// `export` prints its lines in pieces of about this size.
 const PIECE_BYTES: usize = 256 << 10;
-const MOVING_TIMERS: &str = "warning: to move timers, first stop the programs that set them, and each mirror of all topics. Otherwise \
-    new timers are missing or out of order, and a mirror cancels the imported ones. Until you drop this table, they fire here too; \
+const MOVING_TIMERS: &str = "warning: to move timers, first stop the programs that set them. Otherwise \
+    new timers are missing or out of order. Until you drop this table, they fire here too; \
     the ids of their publishers don't move";
 
 #[derive(Args)]
@@ -48,6 +48,8 @@ pub struct ImportOptions {
     /// Also set the timers that an earlier import has set. Those that have fired since then fire again
     #[arg(long, requires = "timers")]
     again: bool,
+    #[command(flatten)]
+    force: super::Force,
     #[command(flatten)]
     pub cluster: ClusterOptions,
 }
@@ -111,6 +113,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     let fields = Fields {
         are_exported: true,
         repeats_timers: options.again,
+        is_forced: options.force.force,
         skips_bad_keys: options.skip_bad_keys,
         id_prefix: id_prefix(cluster),
         ..Fields::default()
@@ -227,6 +230,10 @@ pub fn delete(table: &Table, prefix: &[u8], is_confirmed: bool, is_json: bool) -
     let deleted = table.delete_rows(prefix, |deleted| bar.set_position(deleted));
     bar.finish_and_clear();
     let deleted = deleted.map_err(|error| {
+        // The leader takes no delete after one that it has refused.
+        if error.kind() == crate::ErrorKind::Refused && bar.position() == 0 {
+            return error.into();
+        }
         let done = counted(bar.position(), "row is", "rows are");
         Failure::new(
             error.exit_code(),

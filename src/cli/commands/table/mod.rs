@@ -59,6 +59,8 @@ pub enum TableCommand {
         /// Delete the row at this time, such as 2027-01-04T16:30:00Z
         #[arg(long, value_name = "TIME", conflicts_with = "expire", value_parser = parse_due_time)]
         expire_at: Option<SystemTime>,
+        #[command(flatten)]
+        force: Force,
     },
     /// Print the value of a key (exit code 1 if it has no row)
     #[command(after_help = "The value is printed as it is. Only a terminal gets a newline after it.")]
@@ -86,6 +88,8 @@ pub enum TableCommand {
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
+        force: Force,
+        #[command(flatten)]
         cluster: ClusterOptions,
     },
     /// Delete all rows of a table, one after the other
@@ -95,6 +99,8 @@ pub enum TableCommand {
         /// Confirm that all rows are deleted
         #[arg(long)]
         yes: bool,
+        #[command(flatten)]
+        force: Force,
         #[command(flatten)]
         cluster: ClusterOptions,
     },
@@ -138,6 +144,13 @@ bytes that are not UTF-8 are escaped."
 an object, and the delete of a row that was due has `expired`."
     )]
     Watch(WatchOptions),
+}
+
+#[derive(Args, Clone, Copy)]
+pub struct Force {
+    /// Also change the state of a consumer. Its running program gets an error, and must open the consumer again
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Args)]
@@ -195,6 +208,7 @@ pub fn run(command: &TableCommand) -> Outcome {
             if_absent,
             expire,
             expire_at,
+            force,
         } => {
             let value = if value == "-" && !literal { read_value()? } else { value.as_bytes().to_vec() };
             interrupt.check()?;
@@ -202,7 +216,7 @@ pub fn run(command: &TableCommand) -> Outcome {
             // With `--if-absent`, `if_offset` is `None`, which `put_if` takes as the condition that the key has no row.
             let has_condition = if_offset.is_some() || *if_absent;
             let expiry = expire.map(DueTime::from).or(expire_at.map(DueTime::from));
-            let written = write(table, cluster, |it| match (expiry, has_condition) {
+            let written = write(table, *force, cluster, |it| match (expiry, has_condition) {
                 (None, false) => it.put(key, value),
                 (None, true) => it.put_if(key, value, *if_offset),
                 (Some(expiry), false) => it.put_expiring(key, value, expiry),
@@ -213,20 +227,22 @@ pub fn run(command: &TableCommand) -> Outcome {
             }
             if has_condition { written.map_err(reserve_code_1) } else { written }
         }
-        Delete { table, key: Some(key), if_offset, cluster, .. } => match if_offset {
-            Some(offset) => {
-                write(table, cluster, |it| it.delete_if(key.as_bytes(), *offset)).map_err(reserve_code_1)
-            }
-            None => write(table, cluster, |it| it.delete(key.as_bytes())),
+        Delete { table, key: Some(key), if_offset, force, cluster, .. } => match if_offset {
+            Some(offset) => write(table, *force, cluster, |it| it.delete_if(key.as_bytes(), *offset))
+                .map_err(reserve_code_1),
+            None => write(table, *force, cluster, |it| it.delete(key.as_bytes())),
         },
         Delete { prefix, .. } if bytes_of(prefix).is_empty() => {
             Err(Failure::usage("the prefix is empty; to delete all rows, use `tercet table drop`"))
         }
-        Delete { table, prefix, yes, cluster, .. } => {
-            bulk::delete(&connect(cluster)?.table(table)?, bytes_of(prefix), *yes, cluster.json)
-        }
-        Drop { table, yes, cluster } => {
-            bulk::delete(&connect(cluster)?.table(table)?, &[], *yes, cluster.json)
+        Delete { table, prefix, yes, force, cluster, .. } => bulk::delete(
+            &connect(cluster)?.table(table)?.forced(force.force),
+            bytes_of(prefix),
+            *yes,
+            cluster.json,
+        ),
+        Drop { table, yes, force, cluster } => {
+            bulk::delete(&connect(cluster)?.table(table)?.forced(force.force), &[], *yes, cluster.json)
         }
         Export { table, prefix, cluster } => bulk::export(connect(cluster)?.table(table)?, bytes_of(prefix)),
         Import(options) => bulk::import(&connect(&options.cluster)?, options, &interrupt),
@@ -262,10 +278,11 @@ fn read_value() -> Result<Vec<u8>, Failure> {
 
 fn write(
     table: &str,
+    Force { force }: Force,
     options: &ClusterOptions,
     change: impl FnOnce(&mut crate::Table) -> Result<u64, crate::Error>,
 ) -> Result<(), Failure> {
-    let offset = change(&mut connect(options)?.table(table)?)?;
+    let offset = change(&mut connect(options)?.table(table)?.forced(force))?;
     let text = if options.json { json!({ "offset": offset }) } else { offset.into() };
     output::print_json(&text)
         .map_err(|error| Failure::new(FAILED, format!("stored at offset {offset}, but {error}")))

@@ -90,6 +90,7 @@ pub fn visit_events(
 ) -> Result<(), Error> {
     let until = Until { offset: Some(until.0), time: None, log_end: LogEnd::OfLeader };
     let mut subscriber = cluster.open_read(&Read { until, ..Read::new(&[filter], from) })?.subscriber;
+    subscriber.include_all_retries();
     let mut position = subscriber.position();
     while !subscriber.has_ended() {
         if let Some(event) = subscriber.next(cluster.timeout)? {

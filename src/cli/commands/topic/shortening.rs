@@ -61,7 +61,7 @@ fn find_end_of_aged(
         return Ok(in_archive);
     }
     let time = SystemTime::now().checked_sub(Duration::from_nanos(age_ns)).unwrap_or(SystemTime::UNIX_EPOCH);
-    let by_clock = Offset(cluster.find_start_offset(topic, time.max(SystemTime::UNIX_EPOCH))?);
+    let by_clock = cluster.find_stored_since(&[topic], time.max(SystemTime::UNIX_EPOCH))?.first;
     Ok(by_clock.max(log_start))
 }
 

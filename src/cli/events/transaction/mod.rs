@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 pub use self::parse::{JSON_BYTES_MAX, parse};
 use super::rows::{explain_instant_expiry, explain_overdue_event};
-use crate::client::{explain_direct_write, explain_lost_time};
+use crate::client::explain_direct_write;
 use crate::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
 use crate::ops::import::copies;
 use crate::ops::import::event::id_prefix;
@@ -34,15 +34,14 @@ pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Stored, Er
             "bad id: it begins with '{prefix}', which is added for you; leave that out"
         )));
     }
-    let (committed, owner_warnings) = cluster.transactions().commit_with_warnings(transaction)?;
-    let mut stored =
-        Stored { committed, warnings: BTreeSet::new(), logged_warnings: BTreeSet::from_iter(owner_warnings) };
+    let committed = cluster.transactions().commit(transaction)?;
+    let mut stored = Stored { committed, warnings: BTreeSet::new(), logged_warnings: BTreeSet::new() };
     // Nothing here reads the timestamps, so they can be zero.
     transaction.with_events(0, |writes| {
         for (event, timing) in writes {
             stored.warnings.extend(explain_past_time(*timing));
             stored.warnings.extend(list_copy_warnings(event).into_iter().map(str::to_owned));
-            stored.logged_warnings.extend(explain_write(event, *timing));
+            stored.logged_warnings.extend(explain_write(event));
         }
     });
     Ok(stored)
@@ -69,11 +68,10 @@ fn list_copy_warnings(event: &Event<'_>) -> Vec<&'static str> {
     copies::list_warnings(event.topic, &copied)
 }
 
-/// The library's warning about a copied due time, or about a write to a table of timers.
-fn explain_write(event: &Event<'_>, timing: Timing<'_>) -> Option<String> {
+/// The library's warning about a write to a table of timers.
+fn explain_write(event: &Event<'_>) -> Option<String> {
     match find_row(event) {
         Some(row) if row.value.is_none() => None,
-        Some(row) if row.time.is_some() && matches!(timing, Timing::Now) => explain_lost_time(&row),
         _ => explain_direct_write(event.topic),
     }
 }

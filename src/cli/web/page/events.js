@@ -271,12 +271,12 @@ const describeActions = (event, topic) => {
 };
 
 const publishAgain = async (letter, topic, button) => {
-  if (!confirm(`Every reader of '${topic}' gets this event again, also those that have processed it.`)) return;
+  if (!confirm(`The consumer that has given up this event of '${topic}' gets it again.`)) return;
   button.disabled = true;
   const parameters = { name: letter.topic.replace(/\.dead-letter$/, ""), offset: letter.offset };
   try {
     const result = await (await ask("consumers/retry", parameters, { method: "POST" })).json();
-    const outcome = result.published ? "published again" : "was published again before";
+    const outcome = result.published ? "published again" : result.replayed ? "a reset has repeated it" : "was published again before";
     button.replaceWith(mark("", [outcome, ...(result.warnings ?? [])].join("; ")));
   } catch (error) {
     button.disabled = false;

@@ -481,7 +481,7 @@ impl Engine {
         let mut outputs = outputs.with_time(self.leader.cluster().system.unix_ns());
         // Otherwise two consumers that read everything could give up each other's dead letters for ever.
         let filter = readers.front().filter();
-        if is_dead_letter_topic(event.topic) && (filter.matches_all() || !filter.names(event.topic)) {
+        if is_dead_letter_topic(event.topic) && !filter.names(event.topic) {
             let StoredEvent { offset, topic, .. } = event;
             warn(format_args!(
                 "consumer '{name}' skipped the dead letter at offset {offset}; it stays in '{topic}': {error}"

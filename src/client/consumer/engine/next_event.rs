@@ -96,8 +96,7 @@ impl Engine {
     pub(super) fn arrange(&mut self, readers: &mut Readers) {
         if self.is_plan_due() {
             self.forget_old_passing(readers);
-            let requests = self.leader.requests();
-            readers.exclude_outputs(requests.worker(), requests.first_producer_id());
+            readers.exclude_outputs(self.leader.requests());
             readers.arrange(&mut self.partitions);
         }
     }

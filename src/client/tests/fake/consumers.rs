@@ -3,8 +3,8 @@
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::EventView;
 use crate::protocol::client::{
-    Advance, AdvanceOutcome, ClientMessage, ConsumerDetails, ConsumerOpened, Opening, RequestErrorCode,
-    ServerMessage, Waiting,
+    Advance, AdvanceOutcome, ClientMessage, ConsumerBinding, ConsumerDetails, ConsumerOpened, Opening,
+    RequestErrorCode, ServerMessage, Waiting,
 };
 
 const CONSUMER: ProducerId = ProducerId(12);
@@ -64,6 +64,15 @@ impl StoredConsumer {
                 let consumers = self.describe().filter(|_| is_wanted).into_iter().collect();
                 Some(ServerMessage::ConsumerDetails { request_id: *request_id, next: "".into(), consumers })
             }
+            ClientMessage::GetBinding { request_id, .. } => {
+                let binding = ConsumerBinding {
+                    filter: "*".into(),
+                    table: "".into(),
+                    takes_retries: true,
+                    replays: Vec::new(),
+                };
+                Some(ServerMessage::Binding { request_id: *request_id, binding: Box::new(binding) })
+            }
             ClientMessage::FindWaiting { request_id, .. } => {
                 Some(ServerMessage::Waiting { request_id: *request_id, results: vec![Waiting::Unknown] })
             }
@@ -91,6 +100,7 @@ impl StoredConsumer {
         }
         let last = self.steps.last();
         ServerMessage::ConsumerOpened(ConsumerOpened {
+            replay: Default::default(),
             request_id,
             producer_id: CONSUMER,
             epoch: Epoch(self.epoch),

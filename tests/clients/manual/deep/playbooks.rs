@@ -170,8 +170,9 @@ fn dead_letters() {
     terminal.replace("POSITION", 2);
     terminal.replace("TOPIC", "t");
     terminal.replace("NAME", "scores");
-    terminal.run("POSITION").expect_part(r#""offset":3,"#);
-    cluster.publish("4\n5\n6\n7\n8\n");
+    // The retry and its record have the offsets 3 to 5.
+    cluster.publish("6\n7\n8\n");
+    terminal.run("POSITION").expect_part(r#""offset":6,"#);
     terminal.run("consumer reset");
     terminal.shell("tercet subscribe --consumer scores --topic t --until-end").expect_text("8\n");
     // `processes` compares the output of these commands.

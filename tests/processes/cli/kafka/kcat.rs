@@ -91,7 +91,7 @@ fn transactions_are_refused() {
 }
 
 #[test]
-fn retried_row_replaces_no_value() {
+fn kafka_client_gets_no_retry() {
     let cluster = TestCluster::start(1);
     for command in ["table put t k old", "table delete t k", "table put t k new"] {
         tercet(&cluster, command).expect_code(0);
@@ -99,5 +99,5 @@ fn retried_row_replaces_no_value() {
     reject(&client(&cluster), "t", 2);
     tercet(&cluster, "consumer retry scores").expect_code(0);
     let records = Gateway::start(&cluster).kcat("-C -t t -e -Z -f %k=%s,", "");
-    assert!(records.starts_with("k=old,k=NULL,k=new,NULL=old,NULL="), "{records}");
+    assert_eq!(records, "k=old,k=NULL,k=new,");
 }

@@ -17,7 +17,7 @@ fn publish(cluster: &TestCluster, producer: &str, events: &[Value]) {
 }
 
 #[test]
-fn search_warns_of_topics_that_the_client_may_not_read() {
+fn search_refuses_topics_that_the_client_may_not_read() {
     let browser = Browser::start();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let cluster = crate::cli::permissions::start(dir.path(), &["web"], "[web]\nread = ['prices']\n");
@@ -30,7 +30,7 @@ fn search_warns_of_topics_that_the_client_may_not_read() {
         browser.run(&format!(
             "const search = document.querySelector('#{view} input'); search.value = '{view}'; search.dispatchEvent(new Event('input'))"
         ));
-        browser.wait_for_text(&[&format!("no permission to read all of '{view}*'")]);
+        browser.wait_for_text(&[&format!("may not read all of '{view}*'")]);
     }
 }
 
@@ -106,7 +106,7 @@ fn page_shows_a_cluster() {
     browser.click("button", "mailer.dead-letter");
     browser.wait_for_text(&["no such product", "orders · 1", "9007199254740993", "twice 1\ntwice 2"]);
     browser.click("button", "Publish again to orders");
-    assert!(browser.accept_question().contains("Every reader of 'orders' gets this event again"));
+    assert!(browser.accept_question().contains("given up this event of 'orders' gets it again"));
     browser.wait_for_text(&["published again"]);
 
     browser.open(&web.url("/#events?live=1"));
@@ -115,7 +115,7 @@ fn page_shows_a_cluster() {
     browser.wait_for_text(&["good morning"]);
     let offsets =
         "return [...document.querySelectorAll('#list > button')].map(row => row.dataset.offset).join()";
-    assert_eq!(browser.run(offsets), "5,4,3,2,1");
+    assert_eq!(browser.run(offsets), "7,3,2,1");
     browser.run("const input = document.querySelector('[name=topic]'); input.value = 'o'; input.oninput({ target: input })");
     let suggested =
         "return [...document.querySelector('[name=topic]').list.options].map(it => it.value).join()";

@@ -28,21 +28,19 @@ fn several_topics_are_read_until_an_offset() {
 }
 
 #[test]
-fn deleted_start_time_has_a_header() {
+fn deleted_start_time_is_an_error() {
     let (cluster, kept) = start_trimmed();
     let web = Web::start(&cluster, &[]);
     for more in ["", "&last=5"] {
-        let path = format!("/v1/events?topic=kept&from=2020-01-01T00:00:00Z{more}");
-        assert_eq!(web.bodies(&path), ["kept"]);
-        assert!(header(&web, &path, "Tercet-Deleted-Before").is_some());
-        assert_eq!(web.get(&format!("{path}&strict=true")).0, web.get("/v1/events?from=1").0);
+        let path = format!("/v1/events?topic=kept&topic=t&from=2020-01-01T00:00:00Z{more}");
+        assert_eq!(web.get(&path).0, 410);
     }
     let path = format!("/v1/events?topic=kept&from={kept}&strict=true");
     assert_eq!(header(&web, &path, "Tercet-Deleted-Before"), None);
 }
 
 #[test]
-fn wrong_clock_has_a_header() {
+fn wrong_clock_is_an_error() {
     let mut cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
     archive_with_wrong_clock(&mut cluster, "+1h");
@@ -50,8 +48,8 @@ fn wrong_clock_has_a_header() {
     let time = format_now();
     let web = Web::start(&cluster, &[]);
     for query in ["from", "until_time", "last=5&from", "strict=true&from"] {
-        let warning = header(&web, &format!("/v1/events?topic=orders.*&{query}={time}"), "Tercet-Warning");
-        assert!(warning.is_some_and(|text| text.contains("clock was wrong")), "{query}");
+        let (status, text) = web.get(&format!("/v1/events?topic=orders.*&{query}={time}"));
+        assert!(status == 409 && text.contains("clock was wrong"), "{query}: {text}");
     }
 }
 
@@ -72,9 +70,12 @@ fn clock_step_during_a_read_is_reported() {
     }
     let is_too_slow = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() >= end_s;
     let last = BufReader::new(answer.into_body().into_reader()).lines().map_while(Result::ok).last();
-    assert!(is_too_slow || last.as_ref().is_some_and(|line| line.contains("clock was wrong")), "{last:?}");
-    let printed = command.wait().expect_code(0);
-    assert!(is_too_slow || printed.stderr.contains("leader's clock"), "{printed:?}");
+    assert!(is_too_slow || last.as_ref().is_some_and(|line| line.contains("leader's clock")), "{last:?}");
+    let printed = command.wait();
+    assert!(
+        is_too_slow || (printed.code == Some(1) && printed.stderr.contains("leader's clock")),
+        "{printed:?}"
+    );
 }
 
 #[test]
@@ -177,14 +178,14 @@ fn mixed_read_is_continued_in_the_archive() {
 }
 
 #[test]
-fn node_without_a_leader_has_a_warning() {
+fn end_without_a_leader_needs_a_single_node() {
     let mut cluster = TestCluster::start(2);
     publish_names(&cluster, &["a"]);
     cluster.wait_in_sync();
     cluster.nodes[1].kill();
     let web = Web::start(&cluster, &[]);
-    for path in ["/v1/events", "/v1/events?last=5"] {
-        let warning = header(&web, path, "Tercet-Warning");
-        assert!(warning.as_ref().is_some_and(|text| text.contains("no leader within")), "{warning:?}");
-    }
+    assert_eq!(web.get("/v1/events").0, 503);
+    let read = |servers: &str| crate::cluster::run(&["subscribe", "--until-end", "--servers", servers]);
+    assert_eq!(read(&cluster.servers()).expect_code(3).text(), "");
+    assert_eq!(read(&cluster.server(0)).expect_code(0).expect_line("no leader within").text(), "a\n");
 }

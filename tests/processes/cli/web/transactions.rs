@@ -256,46 +256,38 @@ fn check_restore_after_read(path: &str) {
     // A reader of the old cluster fails first.
     assert_eq!(wait_for("a new connection", || Some(revalidate()).filter(|status| *status < 400)), 200);
     let (status, answer) = read(doors.web.send("PUT", "/v1/tables/t/k", &[("If-Match", "\"1\"")], b"new"));
-    assert!(status == 200 && answer.contains("was restored"), "{answer}");
+    assert!(status == 400 && answer.contains("was restored"), "{answer}");
     let timer = with_id(&[json!({ "send": { "topic": "due", "body": "", "after": "1h", "name": "n" } })]);
     doors.run(&timer, &[]).expect_code(0);
     let tag = format!("\"{}\"", client(&doors.cluster).last_offset().expect("a leader").expect("the timer"));
     let (status, answer) =
         read(doors.web.send("DELETE", "/v1/timers?topic=due&name=n", &[("If-Match", &tag)], b""));
-    assert!(status == 200 && answer.contains("was restored"), "{answer}");
+    assert!(status == 400 && answer.contains("was restored"), "{answer}");
 }
 
 #[test]
 fn both_doors_give_each_warning_once() {
     let doors = Doors::open(TestCluster::start(1));
-    let state = client(&doors.cluster).table("totals").expect("a name");
-    let mut consumer = state.consumer("sums", StartAt::Earliest, &["none"]).expect("a leader");
-    consumer.flush().expect("a leader");
     let put = |table: &str| json!({ "put": { "table": table, "key": "k", "value": "" } });
     let expired = |key: &str| json!({ "put": { "table": "t", "key": key, "value": "", "expire": "0s" } });
     let overdue = json!({ "send": { "topic": "t", "body": "", "at": "2020-01-01T00:00:00Z" } });
-    let copy = json!({ "send": copied_row("locks") });
-    let input =
-        json!({ "events": [expired("a"), overdue, expired("b"), put("totals"), put("tercet.later.t"), copy] })
-            .to_string();
+    let input = json!({ "events": [expired("a"), overdue, expired("b"), put("tercet.later.t")] }).to_string();
     for text in [doors.run(&input, &[]).expect_code(0).stderr, doors.web.post(PATH, &input).1.to_string()] {
-        for part in
-            ["an expiry of 0", "is not delayed", "the consumer 'sums'", "only for timers", "its due time"]
-        {
+        for part in ["an expiry of 0", "is not delayed", "only for timers"] {
             assert_eq!(text.matches(part).count(), 1, "{part}: {text}");
         }
     }
 }
 
 #[test]
-fn copied_row_is_not_one_that_expires() {
+fn copied_row_keeps_its_expiry() {
     let doors = Doors::open(TestCluster::start(1));
     let mut copy = json!({ "send": copied_row("locks") });
     let input = with_id(&[copy.clone()]);
-    doors.run(&input, &[]).expect_code(0).expect_line("loses its due time");
+    doors.run(&input, &[]).expect_code(0);
     doors.repeat(&input, 1);
-    let corrected = json!({ "put": { "table": "locks", "key": "k", "value": "", "expire": "1h" } });
-    doors.refuse(&with_id(&[corrected]), 2, 422, REUSED);
+    let row = client(&doors.cluster).table("locks").and_then(|mut locks| locks.get("k")).expect("a leader");
+    assert!(row.is_some_and(|row| row.expiry.is_some()));
 
     copy["send"]["topic"] = "other".into();
     doors.run(&json!({ "events": [copy] }).to_string(), &[]).expect_code(0).expect_line("makes no rows");

@@ -1,10 +1,8 @@
 //! The answer to an upload has all its warnings.
 
 use serde_json::{Value, json};
-use tercet::StartAt;
 
 use super::Web;
-use crate::cli::tables::client;
 use crate::cluster::{TestCluster, wait_for};
 
 /// A row that expires, as `subscribe --json` prints it.
@@ -29,14 +27,11 @@ fn assert_warns(answer: &Value, parts: &[&str]) {
 fn failed_upload_has_the_warnings_of_stored_lines() {
     let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &["--allow-publish"]);
-    let state = client(&cluster).table("totals").expect("a name");
-    let mut consumer = state.consumer("sums", StartAt::Earliest, &["none"]).expect("a leader");
-    consumer.flush().expect("a leader");
     let lines = format!("{}\n{}\n", copied_row("totals"), json!({ "topic": "tercet.later.t", "body": "" }));
     for (last_line, expected) in [("", 200), ("no event\n", 400)] {
         let (status, answer) = web.post("/v1/events", lines.clone() + last_line);
         assert_eq!(status, expected, "{answer}");
-        assert_warns(&answer, &["without its due time", "the consumer 'sums'", "only for timers"]);
+        assert_warns(&answer, &["events of a table", "only for timers"]);
     }
 }
 
@@ -57,7 +52,7 @@ fn error_has_the_warnings_too() {
     let web = Web::start(&cluster, &["--allow-publish"]);
     let upload = |table| web.post("/v1/events?producer=p&sequence=1", copied_row(table).to_string()).1;
     assert_eq!(upload("first")["first_offset"], 1);
-    assert_warns(&upload("second"), &["events of a table", "without its due time"]);
+    assert_warns(&upload("second"), &["events of a table"]);
 }
 
 #[test]

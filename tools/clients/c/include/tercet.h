@@ -249,7 +249,7 @@ int tercet_publisher_fd(tercet_publisher *publisher);
 int tercet_publisher_arm(tercet_publisher *publisher);
 /* Ends the current or the next `poll` that waits. */
 int tercet_publisher_wake(tercet_publisher *publisher);
-/* Waits for acknowledgements for at most a second. */
+/* Waits for acknowledgements, up to the cluster's timeout. */
 void tercet_publisher_free(tercet_publisher *publisher);
 
 /* Shared publisher: for any number of threads. This frees `publisher`, also after an error. */
@@ -483,7 +483,7 @@ int tercet_watcher_expiry(tercet_watcher *watcher, tercet_due *expiry);
 int tercet_watcher_was_expiry(tercet_watcher *watcher);
 /* The same for a stored event, with the result of tercet_event_change(). */
 int tercet_event_is_expiry(tercet_bytes producer, int change);
-/* 1: the stored event only sets or ends a timer, so a subscriber of all topics should skip it. The delayed event comes
+/* 1: the stored event only sets or ends a timer, which only a filter for tercet.later. selects. The delayed event comes
  * later, in its own topic. `change` is the result of tercet_event_change(). */
 int tercet_event_is_timer_row(tercet_bytes topic, int change);
 

@@ -186,7 +186,7 @@ public:
   }
   /// Returns when all events are durable. If the error is temporary, call it again.
   void flush() { detail::check(tercet_publisher_flush(handle_.get())); }
-  /// Flushes and closes, also after an error. Without it, the destructor waits for at most a second.
+  /// Flushes and closes, also after an error. The destructor waits too, but can't report a failure.
   void close() { detail::check(tercet_publisher_close(handle_.release())); }
   /// The number of events without an acknowledgement.
   std::size_t in_flight() {

@@ -198,7 +198,7 @@ struct stored_event {
   bool is_expiry() const {
     return change() == change_kind::erase && tercet_event_is_expiry(detail::bytes(producer), TERCET_DELETE) > 0;
   }
-  /// Whether it only sets or ends a timer. A subscriber of all topics should skip it: the delayed event comes later.
+  /// Whether it only sets or ends a timer. Only a filter for `tercet.later.` selects such an event.
   bool is_timer_row() const {
     const auto kind = change();
     return kind && tercet_event_is_timer_row(detail::bytes(topic), static_cast<int>(*kind)) > 0;

@@ -15,8 +15,13 @@ pub const SIGNALS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What this thread does.
 enum Running {
-    /// It drops a client, for example. Nobody would raise the exception of a signal handler.
+    /// Nobody would raise the exception of a signal handler.
     Other,
+    /// It drops a client, which waits for its last events. After Ctrl-C, it waits only until `earliest_end`.
+    Drop {
+        earliest_end: Instant,
+        is_interrupted: bool,
+    },
     Call,
     /// A call, which a signal handler has ended with this exception.
     Ended(PyErr),
@@ -30,7 +35,9 @@ thread_local! {
 pub fn check_signals() -> bool {
     let known = RUNNING.with_borrow(|running| match running {
         Running::Other => Some(true),
-        Running::Call => None,
+        Running::Drop { earliest_end, .. } if Instant::now() < *earliest_end => Some(true),
+        Running::Drop { is_interrupted: true, .. } => Some(false),
+        Running::Drop { .. } | Running::Call => None,
         // The client asked before, and has then tried something else.
         Running::Ended(_) => Some(false),
     });
@@ -74,20 +81,26 @@ pub fn call_for<T: Send>(
 
 /// Drops a client without the global lock, because that can wait for the cluster. Returns the exception of a signal
 /// handler.
+fn drop_client<T: Send>(py: Python<'_>, client: T, is_interrupted: bool) -> PyResult<()> {
+    let is_interrupted = is_interrupted || crate::ending::is_interrupted();
+    let outer = RUNNING
+        .replace(Running::Drop { earliest_end: Instant::now() + Duration::from_secs(1), is_interrupted });
+    py.detach(|| drop(client));
+    let ended = RUNNING.replace(outer);
+    let passed = pass_on_last(py);
+    if let Running::Ended(raised) = ended { Err(raised) } else { passed }
+}
+
 pub fn close<T: Send>(client: T) -> PyResult<()> {
-    Python::attach(|py| {
-        py.detach(|| drop(client));
-        pass_on_last(py)
-    })
+    Python::attach(|py| drop_client(py, client, false))
 }
 
 /// Like [`close`], where no exception can be raised: Python frees an object, or handles another exception.
-pub fn release<T: Send>(client: T) {
+pub fn release<T: Send>(client: T, is_interrupted: bool) {
     Python::attach(|py| {
-        py.detach(|| drop(client));
         // Its last warnings can't wait: a worker of `multiprocessing` makes no further call, and skips `atexit`.
         let unwinding = PyErr::take(py);
-        if let Err(error) = pass_on_last(py) {
+        if let Err(error) = drop_client(py, client, is_interrupted) {
             error.write_unraisable(py, None);
         }
         if let Some(exception) = unwinding {

@@ -145,7 +145,7 @@ impl Cluster {
     ///
     /// `filter` is a topic, a prefix that ends in "*", or a list of up to 32; "" selects everything. `start` is
     /// "earliest", "latest", an offset, a position (`Subscriber.position`), or a `datetime` with a time zone.
-    /// If retention has deleted events of that time, this logs a warning. With `strict`, it raises `NotFound`.
+    /// If retention has deleted events of that time, this raises `NotFound`. `strict` has no effect.
     ///
     /// The iteration ends before `until`, which is an offset or a `datetime`. With `until_end`, it ends after
     /// the events that the log has at the time of this call.
@@ -161,14 +161,10 @@ impl Cluster {
         until_end: bool,
     ) -> PyResult<Subscriber> {
         let filters = &filter.list();
-        let read =
-            client::Read { filters, from: start.0, is_strict: strict, until: Until::join(until, until_end) };
-        let (subscriber, is_start_deleted) = call(py, || {
-            let reading = self.cluster.open_read(&read)?;
-            let is_start_deleted = reading.deleted_before.is_some();
-            Ok((reading.into_subscriber(), is_start_deleted))
-        })?;
-        Ok(Subscriber::new(subscriber, until_end || until.is_some(), is_start_deleted))
+        let _ = strict;
+        let read = client::Read { filters, from: start.0, until: Until::join(until, until_end) };
+        let subscriber = call(py, || Ok(self.cluster.open_read(&read)?.into_subscriber()))?;
+        Ok(Subscriber::new(subscriber, until_end || until.is_some()))
     }
 
     /// Opens a consumer: it continues where it stopped, on whatever machine, because the cluster stores its
@@ -194,7 +190,8 @@ impl Cluster {
         state: Option<&str>,
     ) -> PyResult<Py<Consumer>> {
         let filters = &filter.list();
-        let read = client::Read { is_strict: strict, ..client::Read::new(filters, start.0) };
+        let _ = strict;
+        let read = client::Read::new(filters, start.0);
         let opened = call(py, || match state {
             Some(table) => self.cluster.table(table)?.open_consumer(name, false, &read),
             None => self.cluster.open_consumer(name, false, &read),
@@ -220,7 +217,8 @@ impl Cluster {
         state: Option<&str>,
     ) -> PyResult<Py<Consumer>> {
         let filters = &filter.list();
-        let read = client::Read { is_strict: strict, ..client::Read::new(filters, start.0) };
+        let _ = strict;
+        let read = client::Read::new(filters, start.0);
         let opened = call(py, || match state {
             Some(table) => self.cluster.table(table)?.open_consumer(name, true, &read),
             None => self.cluster.open_consumer(name, true, &read),
@@ -289,7 +287,7 @@ impl Cluster {
 
     /// The offset of the first event that was written at this time or later, or that of the next event.
     ///
-    /// If retention has deleted events of that time, this logs a warning. With `strict`, it raises `NotFound`.
+    /// If retention has deleted events of that time, this raises `NotFound`. With `strict`, it also searches kept topics.
     #[pyo3(signature = (time, *, strict=false))]
     fn offset_at(&self, py: Python<'_>, time: Time, strict: bool) -> PyResult<u64> {
         call(py, || match strict {
@@ -305,9 +303,14 @@ impl Cluster {
     }
 
     /// Lets a consumer continue somewhere else, and returns the offset. `to` is one of the starts of
-    /// `subscribe`. A program that uses the consumer gets an error, and must open it again.
-    fn reset_consumer(&self, py: Python<'_>, name: &str, to: Start) -> PyResult<u64> {
-        call(py, || self.cluster.reset_consumer_to(name, to.0))
+    /// `subscribe`, or "next", which passes missing events. A program that uses the consumer gets an error, and
+    /// must open it again.
+    fn reset_consumer(&self, py: Python<'_>, name: &str, to: &Bound<'_, PyAny>) -> PyResult<u64> {
+        let to = match to.extract::<&str>() {
+            Ok("next") => client::ResetTo::Next,
+            _ => client::ResetTo::Start(to.extract::<Start>()?.0),
+        };
+        call(py, || self.cluster.change_consumer(name, &client::Reset { to, ..client::Reset::default() }))
     }
 
     /// Deletes a consumer, and returns what was known of it. If a program opens the name again, it is a new

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::{Client, Error, Reject, StoredEvent};
-use pyo3::exceptions::{PyBaseException, PyException, PyKeyError, PyTypeError, PyValueError};
+use pyo3::exceptions::{PyBaseException, PyException, PyKeyError};
 use pyo3::prelude::*;
-use pyo3::types::PyTuple;
 
 use crate::call::{AsClient, Found, Timeout, arm, call, call_for, copy_descriptor, wait_for};
+use crate::ending::unless_ending;
 use crate::error::{bad_input, class, to_exception};
 use crate::event::{Event, Texts};
 use crate::handle::Handle;
@@ -126,10 +126,12 @@ impl Consumer {
     }
 
     fn fail_attempt(&self, py: Python<'_>, error: &Bound<'_, PyAny>) -> PyResult<()> {
-        // `KeyError('price')` has the text `'price'`.
-        let text = error.str().ok().filter(|text| *text != "" && !error.is_instance_of::<PyKeyError>());
-        let text = text.map_or_else(|| error.repr(), Ok)?;
-        let text = text.to_string_lossy().into_owned();
+        let to_text = || {
+            // `KeyError('price')` has the text `'price'`.
+            let text = error.str().ok().filter(|text| *text != "" && !error.is_instance_of::<PyKeyError>());
+            text.map_or_else(|| error.repr(), Ok).map(|text| text.to_string_lossy().into_owned())
+        };
+        let text = unless_ending(to_text).transpose()?.unwrap_or_else(|| "the program ends".to_owned());
         let is_rejected = error.is_instance(class(py, "Reject")?.as_any())?;
         let reason = Some(error).filter(|error| error.is_instance_of::<PyBaseException>());
         self.worker.with(|Worker { consumer, .. }| {
@@ -150,26 +152,6 @@ fn close_and_wake(consumer: &Bound<'_, Consumer>) -> PyResult<()> {
         module.call_method1("wake", (consumer,))?;
     }
     closed
-}
-
-/// Otherwise a mistake here would make each event a dead letter.
-fn check_handler(handler: &Bound<'_, PyAny>, has_batches: bool) -> PyResult<()> {
-    let (count, expected) = if has_batches {
-        (1, "a list of events with their outputs")
-    } else {
-        (2, "an event and its outputs")
-    };
-    let py = handler.py();
-    let checked = match py.import("inspect")?.call_method1("signature", (handler,)) {
-        Ok(signature) => signature.call_method1("bind", PyTuple::new(py, vec![0; count])?),
-        // Some functions in C have none.
-        Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(()),
-        Err(error) => Err(error),
-    };
-    checked.map(drop).map_err(|error| match error.is_instance_of::<PyTypeError>(py) {
-        true => PyTypeError::new_err(format!("a handler takes {expected}: {}", error.value(py))),
-        false => error,
-    })
 }
 
 #[pymethods]
@@ -311,8 +293,7 @@ impl Consumer {
         self.worker.with(|worker| copy_descriptor(&worker.consumer))
     }
 
-    fn _check_run(&self, handler: &Bound<'_, PyAny>, has_batches: bool) -> PyResult<()> {
-        check_handler(handler, has_batches)?;
+    fn _check_idle(&self) -> PyResult<()> {
         self.check_idle()
     }
 

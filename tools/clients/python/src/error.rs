@@ -55,5 +55,5 @@ pub fn bad_input(text: impl Into<String>) -> PyErr {
 /// The type and the text of an exception. Unlike `repr`, this includes no arguments, which can be a whole body. It
 /// never fails.
 pub fn describe(exception: Bound<'_, PyAny>) -> String {
-    PyErr::from_value(exception).to_string()
+    crate::ending::unless_ending(|| PyErr::from_value(exception).to_string()).unwrap_or_default()
 }

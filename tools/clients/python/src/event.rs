@@ -111,7 +111,7 @@ impl Event {
         Ok(change.map(|change| Change::new(change, is_expiry)))
     }
 
-    /// Whether it only sets or ends a timer. A subscriber of all topics should skip it: the event comes later.
+    /// Whether it only sets or ends a timer. Only a filter for `tercet.later.` selects such an event.
     #[getter]
     fn is_timer_row(&self, py: Python<'_>) -> PyResult<bool> {
         Ok(client::Change::is_table_of_timers(self.topic.to_str(py)?) && self.change(py)?.is_some())
@@ -247,13 +247,14 @@ impl Options<'_, '_> {
         let mut event = client::Event::new(topic, &body.0).with_priority(self.priority);
         event.timestamp_unix_ns = self.timestamp_ns;
         let Some(attributes) = self.attributes else { return send(event) };
-        let pairs = match attributes.cast::<PyMapping>() {
-            Ok(mapping) => mapping.items()?.try_iter()?,
-            Err(_) => attributes.try_iter()?,
-        };
         // They keep the texts and bytes.
-        let pairs = pairs.map(|pair| pair?.extract::<(Bound<'_, PyString>, Bound<'_, PyAny>)>());
-        let pairs: Vec<_> = pairs.collect::<PyResult<_>>()?;
+        let pairs: Vec<(Bound<'_, PyString>, Bound<'_, PyAny>)> = crate::ending::convert(|| {
+            let pairs = match attributes.cast::<PyMapping>() {
+                Ok(mapping) => mapping.items()?.try_iter()?,
+                Err(_) => attributes.try_iter()?,
+            };
+            pairs.map(|pair| pair?.extract()).collect()
+        })?;
         let data = pairs.iter().map(|(name, value)| Ok((name.to_str()?, value.extract::<Data<'_>>()?)));
         let data: Vec<_> = data.collect::<PyResult<_>>()?;
         let attributes: Vec<_> = data.iter().map(|(name, value)| (*name, &*value.0)).collect();

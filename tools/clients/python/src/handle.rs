@@ -95,6 +95,6 @@ impl<T: Send> Handle<T> {
 
 impl<T: Send> Drop for Handle<T> {
     fn drop(&mut self) {
-        release(self.client.get_mut().unwrap_or_else(PoisonError::into_inner).take());
+        release(self.client.get_mut().unwrap_or_else(PoisonError::into_inner).take(), false);
     }
 }

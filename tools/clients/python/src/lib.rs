@@ -4,6 +4,7 @@ mod arrow;
 mod call;
 mod cluster;
 mod consumer;
+mod ending;
 mod error;
 mod event;
 mod handle;

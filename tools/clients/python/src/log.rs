@@ -12,6 +12,8 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::IntoPyDict;
 
+use crate::ending::{self, unless_ending};
+
 /// If more lines wait, the program makes no calls.
 const LINES_MAX: usize = 1000;
 
@@ -38,6 +40,8 @@ pub fn start(py: Python<'_>) -> PyResult<()> {
     if let Some(mut lines) = lock() {
         lines.get_or_insert_default();
     }
+    let hooks = [("after_in_child", pyo3::wrap_pyfunction!(ending::forget_threads, py)?)].into_py_dict(py)?;
+    py.import("os")?.call_method("register_at_fork", (), Some(&hooks))?;
     py.import("atexit")?.call_method1("register", (pyo3::wrap_pyfunction!(end, py)?,)).map(drop)
 }
 
@@ -46,6 +50,7 @@ pub fn start(py: Python<'_>) -> PyResult<()> {
 fn end(py: Python<'_>) -> PyResult<()> {
     let passed = pass_on_last(py);
     use_stderr();
+    ending::begin(py);
     passed
 }
 
@@ -77,7 +82,7 @@ pub fn pass_on(py: Python<'_>, exception: Option<&Bound<'_, PyAny>>) -> PyResult
         return Ok(());
     }
     let mut lines = lock().and_then(|mut lines| lines.as_mut().map(std::mem::take)).unwrap_or_default();
-    let logged = log_each(py, &mut lines, exception);
+    let logged = unless_ending(|| log_each(py, &mut lines, exception)).unwrap_or(Ok(()));
     // An exception has ended the logging, for example `SystemExit` from a signal handler. The program may make no further call.
     lines.iter().for_each(|line| write_to_stderr(line));
     logged
@@ -86,7 +91,9 @@ pub fn pass_on(py: Python<'_>, exception: Option<&Bound<'_, PyAny>>) -> PyResult
 /// Like [`pass_on`], at the end of a client or of Python. These lines can report lost work, and the program may have
 /// shut down its logging by now. So they always go to stderr too.
 pub fn pass_on_last(py: Python<'_>) -> PyResult<()> {
-    if HAS_LINES.load(Ordering::Relaxed) && !uses_default_handler(py).unwrap_or(false) {
+    if HAS_LINES.load(Ordering::Relaxed)
+        && unless_ending(|| uses_default_handler(py).unwrap_or(false)) == Some(false)
+    {
         let lines = lock().and_then(|lines| lines.clone()).unwrap_or_default();
         lines.iter().for_each(|line| write_to_stderr(line));
     }

@@ -17,8 +17,8 @@ const EVENTS_AT_A_TIME: usize = 256;
 
 /// Publishes events under one name. For any number of threads.
 ///
-/// A `with` block waits at its end until all events are durable. After an exception, it waits for at most a
-/// second.
+/// A `with` block waits at its end until all events are durable. After an exception, it only logs a
+/// failure.
 #[pyclass(frozen, module = "tercet")]
 pub struct Publisher(Mutex<Option<SharedPublisher>>);
 
@@ -220,17 +220,17 @@ impl Publisher {
         error: &Bound<'_, PyAny>,
         trace: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let _ = (error, trace);
+        let _ = trace;
         if kind.is_none() {
             return self.close(py);
         }
-        release(self.take());
+        release(self.take(), error.is_instance_of::<pyo3::exceptions::PyKeyboardInterrupt>());
         Ok(())
     }
 }
 
 impl Drop for Publisher {
     fn drop(&mut self) {
-        release(self.take());
+        release(self.take(), false);
     }
 }

@@ -7,6 +7,7 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDateTime, PyString, PyTzInfoAccess};
 
+use crate::ending::convert;
 use crate::error::{bad_input, to_exception};
 
 fn wrong_type<T>(expected: &str, found: &Bound<'_, PyAny>) -> PyResult<T> {
@@ -33,8 +34,10 @@ impl FromPyObject<'_, '_> for Filters {
         if filter.is_instance_of::<PyString>() {
             return Ok(Self(vec![filter.extract()?]));
         }
-        let list = filter.try_iter().and_then(|parts| parts.map(|part| part?.extract()).collect());
-        list.map(Self).or_else(|_| wrong_type("filter must be str or a list of str", &filter))
+        convert(|| {
+            let list = filter.try_iter().and_then(|parts| parts.map(|part| part?.extract()).collect());
+            list.map(Self).or_else(|_| wrong_type("filter must be str or a list of str", &filter))
+        })
     }
 }
 
@@ -47,14 +50,18 @@ impl FromPyObject<'_, '_> for Time {
 
     fn extract(time: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         let time = time.cast::<PyDateTime>()?;
-        if time.get_tzinfo().is_none() || time.call_method0("utcoffset")?.is_none() {
-            let text =
-                format!("the time {} has no time zone; use `datetime.now(timezone.utc)`, for example", *time);
-            return Err(bad_input(text));
-        }
-        // An earlier one is before all events.
-        let is_before_1970 = time.call_method0("timestamp")?.lt(0)?;
-        Ok(Self(if is_before_1970 { SystemTime::UNIX_EPOCH } else { time.extract()? }))
+        convert(|| {
+            if time.get_tzinfo().is_none() || time.call_method0("utcoffset")?.is_none() {
+                let text = format!(
+                    "the time {} has no time zone; use `datetime.now(timezone.utc)`, for example",
+                    *time
+                );
+                return Err(bad_input(text));
+            }
+            // An earlier one is before all events.
+            let is_before_1970 = time.call_method0("timestamp")?.lt(0)?;
+            Ok(Self(if is_before_1970 { SystemTime::UNIX_EPOCH } else { time.extract()? }))
+        })
     }
 }
 

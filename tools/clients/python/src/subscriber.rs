@@ -22,16 +22,15 @@ struct Reader {
     subscriber: client::Subscriber,
     texts: Texts,
     has_end: bool,
-    is_start_deleted: bool,
     /// `to_arrow` has taken events, and has not returned them.
     has_unfinished_table: bool,
 }
 
 impl Subscriber {
-    pub fn new(subscriber: client::Subscriber, has_end: bool, is_start_deleted: bool) -> Self {
+    pub fn new(subscriber: client::Subscriber, has_end: bool) -> Self {
         let waker = subscriber.waker();
         let texts = Texts::default();
-        let reader = Reader { subscriber, texts, has_end, is_start_deleted, has_unfinished_table: false };
+        let reader = Reader { subscriber, texts, has_end, has_unfinished_table: false };
         Self(Handle::new("subscriber", waker, reader))
     }
 }
@@ -98,10 +97,10 @@ impl Subscriber {
         self.0.with(|reader| Ok(reader.subscriber.position().to_string()))
     }
 
-    /// Whether `start` was a time whose events retention has deleted. Then it began at the oldest event.
+    /// Always `False`: a start whose events are deleted raises `NotFound`.
     #[getter]
-    fn is_start_deleted(&self) -> PyResult<bool> {
-        self.0.with(|reader| Ok(reader.is_start_deleted))
+    const fn is_start_deleted(&self) -> bool {
+        false
     }
 
     /// Ends the current loop or call, or the next one. For any thread, and for signal handlers.

@@ -5,7 +5,6 @@ use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use client::Error;
-use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple, PyType};
 use tercet_common::Pool;
@@ -51,7 +50,6 @@ impl<'a, 'py, T: FromPyObject<'a, 'py>> FromPyObject<'a, 'py> for Given<T> {
 
 /// The offset that the key's row must have. `Yes(None)`: the key must have no row.
 fn find_condition(
-    py: Python<'_>,
     key: &[u8],
     if_offset: Given<u64>,
     if_absent: bool,
@@ -60,11 +58,9 @@ fn find_condition(
     use Given::{No, Yes};
     match (if_offset, if_absent, if_row) {
         (No, false, No) => Ok(No),
-        (Yes(None), false, No) => {
-            let text = c"`if_offset=None` is no condition, so this can overwrite a row; use `if_row=row`, where `None` means \
-                that the key has no row, or leave the argument out";
-            PyErr::warn(py, &py.get_type::<PyUserWarning>(), text, 1).map(|()| No)
-        }
+        (Yes(None), false, No) => Err(bad_input(
+            "`if_offset=None` is no condition; use `if_row=row`, where `None` means that the key has no row, or leave the argument out",
+        )),
         (Yes(offset @ Some(_)), false, No) => Ok(Yes(offset)),
         (No | Yes(None), true, No) => Ok(Yes(None)),
         (No | Yes(None), false, Yes(Some(row))) if row.get().key != key => {
@@ -126,7 +122,7 @@ impl Table {
         if_row: Given<Py<Row>>,
         expire: Option<Expiry>,
     ) -> PyResult<u64> {
-        let condition = find_condition(py, &key.0, if_offset, if_absent, if_row)?;
+        let condition = find_condition(&key.0, if_offset, if_absent, if_row)?;
         // A loop that retries after a conflict would never end.
         if matches!(condition, Given::Yes(Some(0))) {
             return Err(bad_input("no row has the offset 0; for a new key, use `if_absent=True`"));
@@ -164,7 +160,7 @@ impl Table {
         if_offset: Given<u64>,
         if_row: Given<Py<Row>>,
     ) -> PyResult<u64> {
-        let condition = find_condition(py, &key.0, if_offset, false, if_row)?;
+        let condition = find_condition(&key.0, if_offset, false, if_row)?;
         self.call(py, |table| match condition {
             Given::No => table.delete(&key.0),
             Given::Yes(Some(offset)) => table.delete_if(&key.0, offset),
@@ -204,7 +200,7 @@ impl Table {
 
 impl Drop for Table {
     fn drop(&mut self) {
-        release(std::mem::take(&mut self.clients));
+        release(std::mem::take(&mut self.clients), false);
     }
 }
 

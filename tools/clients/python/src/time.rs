@@ -230,6 +230,6 @@ impl Drop for Lock {
             // This fails while the interpreter ends, or if warnings are errors.
             let _ = Python::try_attach(|py| PyErr::warn(py, &py.get_type::<PyUserWarning>(), text, 1));
         }
-        release(self.0.take());
+        release(self.0.take(), false);
     }
 }

@@ -3,13 +3,18 @@
 use pyo3::prelude::*;
 
 use crate::consumer::Consumer;
+use crate::ending::unless_ending;
 use crate::log;
 
 /// Call it for each new client that writes.
 pub fn prepare_end(py: Python<'_>, consumer: Option<&Py<Consumer>>) -> PyResult<()> {
-    // The package has loaded this module. So the import fails only while the interpreter ends, and then the exit handlers follow.
-    let Ok(workers) = py.import("tercet._workers") else { return Ok(()) };
-    workers.call_method1("prepare_end", (wrap_pyfunction!(finish, py)?, consumer)).map(drop)
+    // While the interpreter ends, the exit handlers follow anyway.
+    let prepare = || {
+        py.import("tercet._workers")?
+            .call_method1("prepare_end", (wrap_pyfunction!(finish, py)?, consumer))
+            .map(drop)
+    };
+    unless_ending(prepare).unwrap_or(Ok(()))
 }
 
 pub fn close_at_end(py: Python<'_>, consumer: Consumer) -> PyResult<Py<Consumer>> {

@@ -80,7 +80,7 @@ fn convert_and_back(frame: Frame<'_>) -> Vec<u8> {
             let message = Protocol::Previous.decode_request(frame).expect("a client's frame");
             Protocol::Previous.encode_request(&message, GROUP, &mut out);
         }
-        kind::PRODUCER_OPENED => {
+        kind::PRODUCER_OPENED | kind::CONSUMER_OPENED => {
             let message = Protocol::Previous.decode_reply(frame).expect("a node's frame");
             Protocol::Previous.encode_reply(&message, GROUP, &mut out);
         }
@@ -107,11 +107,14 @@ fn previous_release_knows_each_message() {
     let released =
         BTreeSet::from_iter(docs::hex_dumps(RELEASED_DUMPS).iter().map(|(_, bytes)| kind_of(bytes)));
     let unknown = Vec::from_iter(kind::ALL.iter().filter(|(kind, _)| !released.contains(kind)));
-    // `ids` only answers `list_ids`.
-    assert_eq!(Vec::from_iter(unknown.iter().map(|(_, name)| *name)), ["change_ids", "list_ids", "ids"]);
-    for (_, bytes) in
-        samples().iter().filter(|(name, _)| ["change_ids (rule)", "list_ids"].contains(&name.as_str()))
-    {
+    // `ids` and `binding` only answer the new requests.
+    assert_eq!(
+        Vec::from_iter(unknown.iter().map(|(_, name)| *name)),
+        ["change_ids", "list_ids", "get_binding", "ids", "binding"]
+    );
+    let new =
+        ["change_ids (rule)", "list_ids", "get_binding", "open_consumer (rewind)", "open_consumer (rebind)"];
+    for (_, bytes) in samples().iter().filter(|(name, _)| new.contains(&name.as_str())) {
         let (frame, _) = split_frame(bytes).expect("a valid frame").expect("a complete frame");
         let message = Protocol::Current.decode_request(frame).expect("a client's frame");
         assert!(Protocol::Previous.explain_unknown_request(&message).is_some(), "{message:?}");

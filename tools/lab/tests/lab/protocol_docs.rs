@@ -113,7 +113,7 @@ fn entries() -> [(&'static str, Entry); 11] {
         name: "publish-1",
         is_anonymous: true,
         consumer: None,
-        filter: "",
+        binding: Default::default(),
         passing: Default::default(),
         service: None,
     };
@@ -124,7 +124,7 @@ fn entries() -> [(&'static str, Entry); 11] {
         name: "mailer",
         is_anonymous: false,
         consumer: Some(Offset(0)),
-        filter: "",
+        binding: Default::default(),
         passing: Default::default(),
         service: None,
     };

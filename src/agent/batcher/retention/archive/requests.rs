@@ -173,8 +173,7 @@ impl<C: Clock> Batcher<C> {
         let log_start =
             if self.history().pass_jumps(offset) < log_start { log_start } else { log_start.min(offset) };
         let in_log = offset.max(log_start);
-        // A reader of all topics never skips missing events.
-        let can_pass = filter.is_some_and(|filter| !matches!(filter, "" | "*"));
+        let can_pass = filter.is_some();
         let answer = match filter.filter(|filter| rules.keeps_any_from(filter) < log_start) {
             // The archive keeps nothing for this filter before the log's start, so only the log counts.
             None => StoredAnswer {
@@ -183,7 +182,7 @@ impl<C: Clock> Batcher<C> {
                 intact_from: in_log,
                 has_deleted: offset < log_start,
             },
-            Some(filter) if unix_ns > 0 && can_pass => {
+            Some(filter) if unix_ns > 0 => {
                 return Handled::Query(ArchiveQuery::StoredSince {
                     filter: filter.to_owned(),
                     log_start,

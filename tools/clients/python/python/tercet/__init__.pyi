@@ -143,7 +143,7 @@ class Event:
         """The put or the delete that it is, in the table that has its topic as its name. `None`: it is no row."""
     @property
     def is_timer_row(self) -> bool:
-        """Whether it only sets or ends a timer. A subscriber of all topics should skip it: the event comes later."""
+        """Whether it only sets or ends a timer. Only a filter for `tercet.later.` selects such an event."""
 
 @final
 class Ack:
@@ -205,7 +205,7 @@ class Cluster:
 
         `filter` is a topic, a prefix that ends in "*", or a list of up to 32; "" selects everything. `start` is
         "earliest", "latest", an offset, a position (`Subscriber.position`), or a `datetime` with a time zone.
-        If retention has deleted events of that time, this logs a warning. With `strict`, it raises `NotFound`.
+        If retention has deleted events of that time, this raises `NotFound`. `strict` has no effect.
 
         The iteration ends before `until`, which is an offset or a `datetime`. With `until_end`, it ends after
         the events that the log has at the time of this call.
@@ -278,7 +278,7 @@ class Cluster:
     def offset_at(self, time: datetime, *, strict: bool = False) -> int:
         """The offset of the first event that was written at this time or later, or that of the next event.
 
-        If retention has deleted events of that time, this logs a warning. With `strict`, it raises `NotFound`.
+        If retention has deleted events of that time, this raises `NotFound`. With `strict`, it also searches kept topics.
         """
     def status(self) -> dict[str, NodeStatus | Error]:
         """Asks each server for its status, for at most two seconds. A server that doesn't answer has an error
@@ -288,7 +288,8 @@ class Cluster:
         """All consumers that the cluster knows, sorted by name."""
     def reset_consumer(self, name: str, to: _Start) -> int:
         """Lets a consumer continue somewhere else, and returns the offset. `to` is one of the starts of
-        `subscribe`. A program that uses the consumer gets an error, and must open it again.
+        `subscribe`, or "next", which passes missing events. A program that uses the consumer gets an error, and
+        must open it again.
         """
     def delete_consumer(self, name: str) -> ConsumerStatus:
         """Deletes a consumer, and returns what was known of it. If a program opens the name again, it is a new
@@ -300,8 +301,8 @@ class Cluster:
 class Publisher:
     """Publishes events under one name. For any number of threads.
 
-    A `with` block waits at its end until all events are durable. After an exception, it waits for at most a
-    second.
+    A `with` block waits at its end until all events are durable. After an exception, it only logs a
+    failure.
     """
     def publish(
         self,
@@ -421,7 +422,7 @@ class Subscriber(Iterator[Event], AsyncIterator[Event]):
         """Where the next event is. Store this text, and pass it as `start` to continue there later."""
     @property
     def is_start_deleted(self) -> bool:
-        """Whether `start` was a time whose events retention has deleted. Then it began at the oldest event."""
+        """Always `False`: a start whose events are deleted raises `NotFound`."""
     def stop(self) -> None:
         """Ends the current loop or call, or the next one. For any thread, and for signal handlers."""
     def __next__(self) -> Event: ...
@@ -564,7 +565,7 @@ class Consumer(Iterator[Event], AsyncIterator[Event]):
     def _find_attempt(self) -> tuple[Event, Outputs] | None: ...
     def _wait_for_attempt(self) -> tuple[Event, Outputs] | None: ...
     def _wait_for_batch(self, size: int, wait: float) -> list[tuple[Event, Outputs]] | None: ...
-    def _check_run(self, handler: Callable[..., object], has_batches: bool) -> None: ...
+    def _check_idle(self) -> None: ...
     def _start_run(self) -> None: ...
     def _end_attempt(self, outputs: Outputs, error: BaseException | None) -> None: ...
     def _end_run(self, error: BaseException | None) -> None: ...
@@ -590,7 +591,7 @@ class Table:
         key: _Data,
         value: _Data,
         *,
-        if_offset: int | None = ...,
+        if_offset: int = ...,
         if_absent: bool = False,
         if_row: Row | None = ...,
         expire: _Delay | datetime | None = None,
@@ -610,7 +611,7 @@ class Table:
         The lock is a row that expires after `expire` seconds, and that a thread renews. So it ends with its
         program, and survives an outage of about half of that time.
         """
-    def delete(self, key: _Data, *, if_offset: int | None = ..., if_row: Row | None = ...) -> int:
+    def delete(self, key: _Data, *, if_offset: int = ..., if_row: Row | None = ...) -> int:
         """Deletes a row, and returns the offset of that event. It is no error if the key has no row.
 
         `if_row` and `if_offset` are conditions as for `put`.

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 
 from . import BadInput, Change, Consumer, Event, Outputs, Subscriber, Watcher
-from ._loops import check_result
+from ._loops import check_result, check_run
 
 _Client = Subscriber | Consumer | Watcher
 _awaited: dict[_Client, tuple[asyncio.AbstractEventLoop, asyncio.Event]] = {}
@@ -51,7 +51,7 @@ async def find_next(client: _Client) -> Event | Change:
 
 async def run(consumer: Consumer, handler: Callable[[Event, Outputs], object]) -> None:
     """`Consumer.run_async`."""
-    consumer._check_run(handler, False)
+    check_run(consumer, handler, False)
     try:
         consumer._start_run()
         while True:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from types import AsyncGeneratorType, GeneratorType
 
 # The module `typing` would double the time of the import.
@@ -40,7 +41,7 @@ def run(self: Consumer, /, handler: Callable[[Event, Outputs], object]) -> None:
     `KeyboardInterrupt` and `SystemExit` end `run`, and the attempt doesn't count. Other programs can then
     take over, until the next call.
     """
-    self._check_run(handler, False)
+    check_run(self, handler, False)
     try:
         self._start_run()
         while (attempt := self._wait_for_attempt()) is not None:
@@ -61,7 +62,7 @@ def run_batch(
     only a part of a batch may come again. After an `Exception`, it comes once more and then in halves, so
     only the bad event becomes a dead letter. With a `state`, use the outputs in the order of the events.
     """
-    self._check_run(handler, True)
+    check_run(self, handler, True)
     try:
         self._start_run()
         while (batch := self._wait_for_batch(size, wait)) is not None:
@@ -70,6 +71,29 @@ def run_batch(
     except BaseException as error:
         self._end_run(error)
         raise
+
+
+def check_run(consumer: Consumer, handler: Callable[..., object], has_batches: bool) -> None:
+    """Otherwise a mistake in the handler's parameters would make each event a dead letter."""
+    # This module would slow down the import of the package.
+    import inspect
+
+    count, expected = (1, "a list of events with their outputs") if has_batches else (2, "an event and its outputs")
+    try:
+        if sys.version_info >= (3, 14):
+            from annotationlib import Format
+
+            # The handler's types may be imported only for a type checker.
+            signature = inspect.signature(handler, annotation_format=Format.FORWARDREF)
+        else:
+            signature = inspect.signature(handler)
+        signature.bind(*range(count))
+    except ValueError:
+        # Some functions in C have no signature.
+        pass
+    except TypeError as error:
+        raise TypeError(f"a handler takes {expected}: {error}") from None
+    consumer._check_idle()
 
 
 def _call(handler: Callable[..., object], *arguments: object) -> Exception | None:

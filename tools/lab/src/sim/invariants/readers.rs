@@ -13,6 +13,8 @@ pub(super) struct Readers {
     committed: LogIndex,
     /// The committed history with the latest jump.
     history: Arc<LogHistory>,
+    /// Only earlier events can be erased.
+    erased_before: Offset,
     delivered: BTreeSet<Offset>,
     /// Some subscriber learned that its next events were deleted.
     has_trimmed: bool,
@@ -25,7 +27,10 @@ impl Invariant for Readers {
 
     fn observe(&mut self, view: &View<'_>) -> Result<(), String> {
         self.committed = self.committed.max(view.raft.commit_index());
-        let history = &view.configurations.committed().history;
+        let committed = view.configurations.committed();
+        let erasures = committed.archive.erasures.iter();
+        self.erased_before = erasures.map(|erasure| erasure.before).fold(self.erased_before, Offset::max);
+        let history = &committed.history;
         if history.last_jump_end() > self.history.last_jump_end() {
             self.history = Arc::clone(history);
         }
@@ -34,7 +39,10 @@ impl Invariant for Readers {
 
     fn check_delivery(&mut self, event: &Delivered) -> Result<(), String> {
         let Delivered { node, index, offset, expected, .. } = *event;
-        if offset != self.history.pass_jumps(expected) {
+        // The archive lacks erased events.
+        let passes_erased = expected < offset && offset <= self.erased_before;
+        self.has_trimmed |= passes_erased;
+        if !passes_erased && offset != self.history.pass_jumps(expected) {
             return Err(format!("node {node} sent offset {offset} where {expected} was expected"));
         }
         if index > self.committed {

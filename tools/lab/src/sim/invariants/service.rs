@@ -83,9 +83,10 @@ impl<'a> Reference<'a> {
                 self.check_output(&event)?;
                 continue;
             }
-            let AppliedOutputs { count, bytes } = self
-                .machine
-                .apply(&Input { entry: entry.header(), offset, producer, event }, self.next_output);
+            let AppliedOutputs { count, bytes } = self.machine.apply(
+                &Input { entry: entry.header(), offset, producer, event, is_replayed: false },
+                self.next_output,
+            );
             self.expected.extend(checked_events(&bytes).map(|output| output.encoded.to_vec()));
             self.next_output = self.next_output.plus(count.into());
         }

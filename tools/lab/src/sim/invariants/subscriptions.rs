@@ -121,7 +121,7 @@ impl Invariant for Subscriptions {
                 offsets.extend(
                     events
                         .iter()
-                        .filter(|(_, event)| filter.matches(event.topic))
+                        .filter(|(_, event)| filter.selects(event.topic))
                         .map(|(offset, event)| (offset, event.topic)),
                 );
             }

@@ -1,12 +1,12 @@
 //! Reads and conditions of tables are linearizable, each watcher has exactly the table, and the state of a consumer misses no
-//! change. The final log gives the order.
+//! change. Only a correction changes that state from outside, and the consumer then sees it. No dead letter is retried twice. The final
+//! log gives the order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::{LogIndex, Offset};
-use tercet::entry::{Entry, EntryKind};
+use tercet::entry::{CORRECTION_ATTRIBUTE, DEAD_LETTER_ATTRIBUTE, Entry, EntryKind};
 use tercet::{Change, Error, Row};
 
 /// The table that programs write.
@@ -15,6 +15,8 @@ pub const ROWS: &str = "rows";
 pub const STATE: &str = "state";
 /// Other programs write this row of the state.
 pub const LIMIT_KEY: &[u8] = b"k0|limit";
+/// The consumer copies the limit into this row.
+pub const SEEN_KEY: &[u8] = b"k0|seen";
 /// A table that only takes space.
 pub const FILLER: &str = "filler";
 
@@ -46,8 +48,6 @@ pub struct History {
     known: u64,
     /// Each call has the time of its end.
     calls: Vec<(Operation, Request, u64)>,
-    /// The acknowledged values of [`LIMIT_KEY`], with their offsets and times.
-    limits: BTreeMap<Vec<u8>, (u64, u64)>,
     /// The events that programs with `next` have finished.
     pub done: BTreeSet<Offset>,
     pub kafka: super::KafkaHistory,
@@ -155,19 +155,6 @@ impl History {
         self.calls.push((operation, request, now_ns));
     }
 
-    pub fn note_limit(&mut self, value: &[u8], offset: u64, now_ns: u64) {
-        self.limits.insert(value.to_vec(), (offset, now_ns));
-    }
-
-    /// # Errors
-    /// A consumer has read this value at `now_ns`, over a second after a later one was acknowledged.
-    pub fn check_limit(&self, value: Option<&[u8]>, now_ns: u64) -> Result<(), String> {
-        // A value without an acknowledgement can have any offset.
-        let read = value.map_or(0, |value| self.limits.get(value).map_or(u64::MAX, |(offset, _)| *offset));
-        let missed = self.limits.values().find(|(offset, at_ns)| *offset > read && now_ns > at_ns + NS_PER_S);
-        missed.map_or(Ok(()), |(offset, _)| Err(format!("it has the row of offset {read}, not {offset}")))
-    }
-
     #[must_use]
     pub const fn has_rows(&self) -> bool {
         self.known > 0
@@ -190,6 +177,7 @@ impl History {
             };
         };
         check_trims(&log[begin..])?;
+        check_outside_changes(log)?;
         let changes = read_changes(&log[begin..])?;
         let written = self.calls.iter().filter_map(|(operation, request, _)| match request {
             Request::Write { result: Ok(offset), .. } => Some((operation.started_ns, *offset)),
@@ -216,7 +204,9 @@ fn read_changes(log: &[Entry]) -> Result<Changes, String> {
     let mut counts = BTreeMap::new();
     for (offset, event) in log.iter().filter_map(|entry| entry.events().ok()).flat_map(|events| events.iter())
     {
-        let Some(row) = event.row().filter(|row| [ROWS, STATE].contains(&row.table) && row.key != LIMIT_KEY)
+        let Some(row) = event
+            .row()
+            .filter(|row| [ROWS, STATE].contains(&row.table) && ![LIMIT_KEY, SEEN_KEY].contains(&row.key))
         else {
             continue;
         };
@@ -231,6 +221,38 @@ fn read_changes(log: &[Entry]) -> Result<Changes, String> {
         }
     }
     Ok(changes)
+}
+
+/// Checks the corrections of [`STATE`], and the retries of its consumer.
+fn check_outside_changes(log: &[Entry]) -> Result<(), String> {
+    let mut is_state = false;
+    let mut limit = &[0; 8][..];
+    let mut retried = BTreeSet::new();
+    for entry in log {
+        is_state |= entry.open_producer().is_ok_and(|open| open.binding.table == STATE);
+        for (offset, event) in entry.events().iter().flat_map(|events| events.iter()) {
+            if event
+                .attributes
+                .get(DEAD_LETTER_ATTRIBUTE)
+                .is_some_and(|letter| event.topic == ROWS && !retried.insert(letter))
+            {
+                return Err(format!("the event at offset {offset} retries a dead letter a second time"));
+            }
+            let Some(row) = event.row().filter(|row| row.table == STATE) else { continue };
+            let value = row.value.unwrap_or_default();
+            match row.key {
+                LIMIT_KEY if is_state && event.attributes.get(CORRECTION_ATTRIBUTE).is_none() => {
+                    return Err(format!("another program has written the state at offset {offset}"));
+                }
+                LIMIT_KEY => limit = value,
+                SEEN_KEY if value != limit => {
+                    return Err(format!("the consumer has used an old limit at offset {offset}"));
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(())
 }
 
 /// `log` starts with the entry that begins the tables.

@@ -70,12 +70,12 @@ pub fn check_clock_steps(machine: &Machine, cluster: &Cluster) -> Result<(), Err
     while is_running(machine) {
         let Some(event) = subscriber.next(WAIT)? else { continue };
         if event.written_unix_ns < previous_ns {
-            let warning = cluster.explain_clock_step(UNIX_EPOCH + Duration::from_nanos(previous_ns));
+            let checked = cluster.check_clocks(UNIX_EPOCH + Duration::from_nanos(previous_ns));
             let mut record = machine.record.borrow_mut();
-            match warning {
-                Some(warning) => record.checks += u64::from(warning.contains("clock was wrong")),
-                None => record
-                    .fail("readers are warned of wrong clocks", format!("not at offset {}", event.offset)),
+            match checked {
+                Err(error) => record.checks += u64::from(matches!(error, Error::WrongClock { .. })),
+                Ok(()) => record
+                    .fail("a read by time fails at a wrong clock", format!("not at offset {}", event.offset)),
             }
         }
         previous_ns = event.written_unix_ns;

@@ -75,7 +75,7 @@ pub enum Kind {
     Historian,
     /// It erases rows, and then watches them.
     RowEraser,
-    /// It checks the warnings of wrong clocks.
+    /// It checks that reads by time fail at wrong clocks.
     ClockChecker,
     /// It names a cluster id in its list of servers.
     IdChecker,
@@ -218,6 +218,8 @@ impl Record {
             }
             // The leader stores the start of a new consumer as a reset.
             Error::ConsumerReset { .. } if self.has_lost_start => {}
+            // A correction of its state has ended it.
+            Error::ConsumerFenced { .. } if matches!(self.kind, Kind::State { .. }) => {}
             // A late request of an earlier start can have opened the name again.
             Error::Fenced { .. } if self.kind == Kind::Publisher && self.starts > 1 => {}
             // The cluster forgets a name until it has an event.

@@ -20,7 +20,9 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     // With a short timeout it connects often, and finds a node right after its start.
     let is_patient = machine.is_slow() || machine.chance(10_000);
     let cluster = if is_patient { cluster } else { &cluster.clone().with_timeout(Duration::from_millis(60)) };
-    let ended = cluster.subscribe(start, "").and_then(|subscriber| read(machine, subscriber));
+    let ended = cluster
+        .subscribe_to(start, &["*", "tercet.later.*", "tercet.retry.*"])
+        .and_then(|subscriber| read(machine, subscriber));
     match ended {
         Err(Error::Trimmed { first_offset, .. }) => {
             machine.record.borrow_mut().last_read = Offset(first_offset - 1)
@@ -33,6 +35,7 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
 }
 
 fn read(machine: &Machine, mut subscriber: Subscriber) -> Result<(), Error> {
+    subscriber.include_all_retries();
     let end_ns = machine.now_ns() + machine.between(200, 3000) * NS_PER_MS;
     while machine.check().is_ok() {
         let timeout = match end_ns.saturating_sub(machine.now_ns()) {

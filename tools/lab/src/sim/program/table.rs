@@ -1,14 +1,16 @@
 //! Programs that use tables: they write with and without conditions, read, list and watch. Consumers count the changes of each key.
+//! Writers also try to change the consumers' state, and retry their dead letters.
 
 use std::time::Duration;
 
 use super::machine::Machine;
 use super::{Errand, OCCUPIED_BYTES, release, run_until_stop};
-use crate::sim::invariants::{FILLER, LIMIT_KEY, Operation, ROWS, Request, STATE};
+use crate::sim::invariants::{FILLER, LIMIT_KEY, Operation, ROWS, Request, SEEN_KEY, STATE};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::NodeId;
-use tercet::{Change, Cluster, Consumer, Error, Outputs, StartAt, StoredEvent, Table};
+use tercet::{Change, Cluster, Consumer, Error, ErrorKind, Outputs, Reject, StartAt, StoredEvent, Table};
 
+pub(super) const REJECTION: &str = "the change is malformed";
 const KEYS: u64 = 10;
 const FILLER_BYTES: usize = 16 << 10;
 const WAIT: Duration = Duration::from_millis(300);
@@ -21,14 +23,16 @@ fn draw_key(machine: &Machine) -> Vec<u8> {
 
 pub fn write_and_read(machine: &Machine, cluster: &Cluster, nodes: u16) -> Result<(), Error> {
     let mut table = cluster.table(ROWS)?.with_page_bytes(machine.between(1, 200) as u32);
-    let mut state = cluster.table(STATE)?;
     let step = |table: &mut Table| {
         let errand = machine.record.borrow().errand;
         if let Some(errand) = errand {
             return run_errand(machine, cluster, errand);
         }
         if machine.chance(10_000) {
-            return write_limit(machine, &mut state);
+            return write_limit(machine, cluster);
+        }
+        if machine.chance(3_000) {
+            return retry_letters(cluster);
         }
         let key = draw_key(machine);
         match machine.between(0, 19) {
@@ -96,17 +100,23 @@ fn probe_limit(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// Writes a row of the consumer's state, which the consumer only reads.
-fn write_limit(machine: &Machine, state: &mut Table) -> Result<(), Error> {
+/// Writes a row of the consumer's state, which the consumer only reads. The leader accepts only corrections.
+fn write_limit(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
+    let is_forced = machine.chance(500_000);
     let value = machine.between(0, u64::MAX >> 1).to_le_bytes();
-    match state.put(LIMIT_KEY, value) {
-        Ok(offset) => {
-            machine.record.borrow().history.borrow_mut().note_limit(&value, offset, machine.now_ns())
-        }
-        Err(Error::UnknownResult { .. }) => {}
-        Err(error) => return Err(error),
+    match cluster.table(STATE)?.forced(is_forced).put(LIMIT_KEY, value) {
+        Ok(_) | Err(Error::UnknownResult { .. }) => Ok(()),
+        Err(Error::Refused { .. }) if !is_forced => Ok(()),
+        Err(error) => Err(error),
     }
-    Ok(())
+}
+
+/// The consumer may not exist yet, and another program can take over. The final log shows whether a letter was retried twice.
+fn retry_letters(cluster: &Cluster) -> Result<(), Error> {
+    match tercet::ops::retry::retry(cluster, STATE, None) {
+        Err(error) if matches!(error.kind(), ErrorKind::BadInput | ErrorKind::DataLoss) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 fn finish(machine: &Machine, operation: Operation, request: Request) {
@@ -196,11 +206,8 @@ fn count(machine: &Machine, event: &StoredEvent<'_>, outputs: &mut Outputs) -> R
         outputs.delete(FILLER, "new")?;
     }
     if LIMIT_KEY.starts_with(&key) {
-        let started_ns = machine.now_ns();
         let limit = outputs.get(STATE, LIMIT_KEY)?;
-        let mut record = machine.record.borrow_mut();
-        let checked = record.history.borrow().check_limit(limit.as_deref(), started_ns);
-        checked.unwrap_or_else(|what| record.fail("a consumer notices other writers within a second", what));
+        outputs.put(STATE, SEEN_KEY, limit.unwrap_or_else(|| vec![0; 8]))?;
     }
     for _ in 0..=u8::from(machine.chance(100_000)) {
         let count = outputs
@@ -221,6 +228,7 @@ fn end_attempt(
         _ if is_reliable => commit(consumer),
         0 => consumer.fail("the database is down"),
         1 => consumer.give_back(),
+        5 => consumer.fail(Reject::new(REJECTION)),
         2..5 => {
             release(machine, consumer)?;
             machine.sleep(machine.between(0, 1200) * NS_PER_MS);

@@ -272,8 +272,9 @@ fn check_advance(record: &mut Record, advance: &Advance<'_>) {
         let offset = letter.consumer_position().unwrap_or(Offset(1)).prev();
         let has_state = matches!(record.kind, Kind::State { .. });
         record.dead_letters += 1;
+        let is_rejected = letter.attributes.get("tercet.error") == Some(super::table::REJECTION.as_bytes());
         // A program with a state fails so rarely that no event does five times.
-        if has_state || (record.is_reliable && !is_poison(offset)) {
+        if !is_rejected && (has_state || (record.is_reliable && !is_poison(offset))) {
             record
                 .fail("only events that fail become dead letters", format!("event {offset} has become one"));
         }

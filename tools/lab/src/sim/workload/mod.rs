@@ -28,7 +28,7 @@ pub use short_subscriber::ShortSubscriber;
 use super::invariants::tables::{FILLER, ROWS, STATE};
 use super::invariants::transactions::{ACCOUNTS, TRANSFERS};
 use std::hash::BuildHasher;
-use tercet::entry::strip_later;
+use tercet::entry::{DEAD_LETTER_SUFFIX, RETRIES_PREFIX, strip_later};
 
 use foldhash::quality::FixedState;
 
@@ -228,6 +228,8 @@ pub fn partition_of_input(input: Offset) -> usize {
 #[must_use]
 pub fn is_input(producer: &str, topic: &str) -> bool {
     !is_consumer(producer)
+        && !topic.ends_with(DEAD_LETTER_SUFFIX)
+        && !topic.starts_with(RETRIES_PREFIX)
         && ![ROWS, STATE, FILLER, LEASES, ALARMS, REMINDERS, ACCOUNTS, TRANSFERS]
             .contains(&strip_later(topic))
 }

@@ -356,7 +356,7 @@ impl ShortSubscriber {
                 hash,
                 is_input: super::is_input(producer.name, event.topic),
             }));
-            if offset >= subscription.start && filter.matches(event.topic) {
+            if offset >= subscription.start && filter.selects(event.topic) {
                 facts.push(Fact::SubscriptionEvent { subscription_id: subscription.subscription_id, offset });
             }
         }

@@ -24,7 +24,7 @@ use tercet::config::Settings;
 use tercet::entry::CLUSTER_VERSION_MAX;
 use tercet_lab::services::WITH_LEDGER;
 
-use super::steps::{assert_step, assert_step_after_jump, client, read_steps, tercet};
+use super::steps::{assert_retries, assert_step, assert_step_after_jump, client, read_steps, tercet};
 use super::{list_files, write_if_asked};
 use crate::cluster::{TERCET, TestCluster, TestNode, wait_for};
 use crate::packed::unpack;
@@ -158,6 +158,7 @@ fn old_data_is_served_with_a_node_down() {
         cluster.wait_in_sync();
         tercet(&cluster, "transfer --to 1", "").expect_code(0);
         assert!(repeat_transaction(&cluster));
+        assert_retries(&cluster);
         assert_equal_logs(&mut cluster);
     });
 }
@@ -190,6 +191,7 @@ fn old_data_survives_kills_around_the_raise() {
         cluster.wait_in_sync();
         tercet(&cluster, "transfer --to 1", "").expect_code(0);
         read_steps(&cluster).iter().for_each(|step| assert_step(&cluster, step));
+        assert_retries(&cluster);
         assert_equal_logs(&mut cluster);
     });
 }
@@ -214,6 +216,7 @@ fn old_backups_are_restored() {
             .iter()
             .filter(is_about_data)
             .for_each(|step| assert_step_after_jump(&cluster, step, &jump));
+        assert_retries(&cluster);
         assert_equal_logs(&mut cluster);
     });
 }

@@ -51,12 +51,19 @@ pub fn add_offsets(cluster: &TestCluster, count: usize, name: &str, topic: &str)
     consumer.release().unwrap();
 }
 
-/// Runs a step without regard to its `output`, and returns the lines that it prints.
+/// Runs a step, and returns the lines that it prints.
 #[track_caller]
 pub fn run_step(cluster: &TestCluster, step: &Value) -> Vec<String> {
     let input = step["input"].as_str().unwrap_or_default();
     let (program, command) = step["command"].as_str().unwrap().split_once(' ').unwrap();
     let output = match (program, &Vec::from_iter(command.split(' '))[..]) {
+        // Before release 0.6, a reader of all topics has got the rows of timers, and only the events after the last gap.
+        ("tercet", ["subscribe", "--until-end", "--json"]) => {
+            let first = step["output"][0]["offset"]
+                .as_u64()
+                .map_or("earliest".to_owned(), |offset| offset.to_string());
+            tercet(cluster, &format!("{command} --topic * --topic tercet.later.* --from {first}"), input)
+        }
         ("tercet", _) => tercet(cluster, command, input),
         ("kcat", _) => kcat(cluster, command, input),
         ("add", [count, name, topic]) => {
@@ -75,6 +82,20 @@ pub fn run_step(cluster: &TestCluster, step: &Value) -> Vec<String> {
         lines.sort();
     }
     lines
+}
+
+/// Runs the retries of dead letters, which need cluster version 10.
+pub fn assert_retries(cluster: &TestCluster) {
+    for step in read_steps(cluster).iter().filter(|step| is_retry(step)) {
+        let name = step["command"].as_str().unwrap().split(' ').nth(3).unwrap();
+        // The upgrade step of the changelog.
+        drop(client(cluster).consumer(name, StartAt::Earliest, "*").unwrap());
+        assert_output(step, &run_step(cluster, step));
+    }
+}
+
+fn is_retry(step: &Value) -> bool {
+    step["command"].as_str().unwrap().starts_with("tercet consumer retry ")
 }
 
 /// Old data has no sums, so a repetition of deleted events is refused. This follows the advice, and returns the recorded result with the
@@ -124,9 +145,19 @@ fn undo_jump(line: &str, jump: &Range<u64>) -> String {
 /// The step was recorded in a cluster that has not skipped these offsets.
 #[track_caller]
 pub fn assert_step_after_jump(cluster: &TestCluster, step: &Value, jump: &Range<u64>) {
+    if is_retry(step) {
+        // The later steps were recorded after the retried events, so these take their offsets. `assert_retries` does the retry.
+        let published = step["output"][0]["published"].as_u64().unwrap() as usize;
+        tercet(cluster, "publish --topic retried", &"x\n".repeat(published)).expect_code(0);
+        return;
+    }
+    assert_output(step, &Vec::from_iter(run_step(cluster, step).iter().map(|line| undo_jump(line, jump))));
+}
+
+#[track_caller]
+fn assert_output(step: &Value, lines: &[String]) {
     let command = step["command"].as_str().unwrap();
     let expected = step["output"].as_array().unwrap();
-    let lines = Vec::from_iter(run_step(cluster, step).iter().map(|line| undo_jump(line, jump)));
     for (line, expected) in lines.iter().zip(expected) {
         let mut found = if expected.is_string() { json!(line) } else { serde_json::from_str(line).unwrap() };
         keep_fields_of(expected, &mut found);

@@ -165,7 +165,6 @@ fn record_steps(cluster: &TestCluster) -> String {
     record("tercet publish --topic payments --id id --json", &[1, 2, 3].map(payment).concat());
     record("tercet publish --topic transfers --json", "3 0 1 1\n");
     record("tercet subscribe --topic receipts --count 2", "");
-    record("tercet consumer retry scores2 --json", "");
     record("tercet subscribe --consumer mixed2 --topic orders.* --topic mail --until-end", "");
     for round in ROUNDS {
         let topic = format!("orders.{round}");
@@ -176,6 +175,7 @@ fn record_steps(cluster: &TestCluster) -> String {
         record(&format!("tercet table list adder{round}"), "");
         record("tercet transaction --json", &transaction(round));
     }
+    record("tercet consumer retry scores2 --json", "");
     steps
 }
 

@@ -489,9 +489,9 @@ impl Bench {
                 assert_eq!(connection, CLIENT);
                 Some(&*frame.leak())
             }
-            BatcherReply::ProducerOpened { opened, .. } => {
+            BatcherReply::Opened { opened, .. } => {
                 let mut frame = Vec::new();
-                ServerMessage::ProducerOpened(*opened).encode(tercet::base::ids::GroupId(0), &mut frame);
+                opened.encode(tercet::base::ids::GroupId(0), &mut frame);
                 Some(&*frame.leak())
             }
             _ => None,

@@ -1,6 +1,6 @@
 //! Finds out whether single events are erased.
 //!
-//! `consumer retry` leaves out erased dead letters, and warns if it publishes an erased event again. The archive's rules list the
+//! `consumer retry` leaves out erased dead letters, and those of erased events. The archive's rules list the
 //! erasures, but the cluster can hide some from this client. Then the check asks the cluster.
 //!
 //! An *erasure* is an order to remove events of a topic: all, those with one key, or the event at one offset. Its *selector* identifies
@@ -10,8 +10,7 @@ use std::collections::BTreeMap;
 
 use crate::archive::list_selectors;
 use crate::base::ids::Offset;
-use crate::client::HiddenErasures;
-use crate::{Cluster, Error};
+use crate::client::{Cluster, Error, HiddenErasures};
 
 pub(super) struct ErasureCheck {
     /// For the selector of each erasure: the offset before which it applies.

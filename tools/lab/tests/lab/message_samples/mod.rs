@@ -1,5 +1,7 @@
 //! One example of each message, for the dumps in the documents.
 
+mod consumers;
+
 use tercet::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, StartId,
     Term,
@@ -15,14 +17,13 @@ use tercet::protocol::archive::{
     ArchiveAnswer, ArchiveChange, ArchiveQuestion, ArchiveReport, Piece, PieceRequest,
 };
 use tercet::protocol::client::{
-    AckKind, AckRun, Advance, AdvanceOutcome, Assignment, ChangeKind, ChangeOutcome, ClientHello,
-    ClientHelloAccept, ClientHelloReply, ClientMessage, CommitAnswer, ConsumerDetails, ConsumerOpened,
-    ConsumerRow, CopyKind, Counter, Entries, EventRun, EventTimes, Events, GoodbyeReason, LatencyReply,
-    Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MemberStart, MembersAnswer,
-    NodeRole, Opening, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck, PublishError,
-    PublishErrorCode, Purpose, QueryOutcome, RequestErrorCode, ServerMessage, StatusReply, Subscribe,
-    SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, TimeCount, TimeHistogram,
-    TransferOutcome, Waiting, Work, WorkerRow,
+    AckKind, AckRun, Advance, ChangeKind, ChangeOutcome, ClientHello, ClientHelloAccept, ClientHelloReply,
+    ClientMessage, CommitAnswer, CopyKind, Counter, Entries, EventRun, EventTimes, Events, GoodbyeReason,
+    LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MemberStart,
+    MembersAnswer, NodeRole, Opening, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish,
+    PublishAck, PublishError, PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, StatusReply,
+    Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, TimeCount,
+    TimeHistogram, TransferOutcome, Work,
 };
 use tercet::protocol::client::{
     Condition, Conditions, IdRuleRow, IdTopicRow, IdsChange, IdsReply, ReadKind, TableRead,
@@ -34,6 +35,8 @@ use tercet::protocol::peer::{
     encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
 use tercet::raft::{AppendOutcome, Message};
+
+use self::consumers::consumer_samples;
 
 pub const GROUP: GroupId = GroupId(0);
 const CLUSTER: ClusterId = ClusterId(0x0f0e_0d0c_0b0a_0908_0706_0504_0302_0100);
@@ -325,6 +328,9 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::Copy { request_id: 5, what: CopyKind::Log, from: 1 }),
         ("", open(Opening::Continue { filter: "orders.*", table: "totals" })),
         (" (reset)", open(Opening::Reset { position: Offset(20), passing: Passing::NONE })),
+        (" (rewind)", open(Opening::Rewind { position: Offset(20), passing: Passing::NONE })),
+        (" (rebind)", open(Opening::Rebind { filter: "orders.*", table: "totals" })),
+        ("", ClientMessage::GetBinding { request_id: 5, name: "mailer" }),
         ("", ClientMessage::OffsetAt { request_id: 5, unix_ns: 1_700_000_000_000_000_000 }),
         ("", ClientMessage::WindowEnd { request_id: 5, unix_ns: 1_700_000_000_000_000_000 }),
         ("", ClientMessage::DescribeConsumers { request_id: 5, is_single: true, name: "mailer" }),
@@ -366,22 +372,6 @@ const WORK: Work<'_> = Work {
     offset: Offset(1000),
     is_free: false,
     can_wait: true,
-};
-const ASSIGNMENT: Assignment<'_> = Assignment {
-    request_id: 5,
-    partitions: 0xff,
-    last_offset: Offset(1707),
-    resets: 0,
-    filters_differ: false,
-    other: std::borrow::Cow::Borrowed(""),
-    other_started_unix_ns: 0,
-};
-const WORKER: WorkerRow<'_> = WorkerRow {
-    address: std::borrow::Cow::Borrowed("10.0.0.5:40312"),
-    started_unix_ns: WORK.started_unix_ns,
-    partitions: WORK.held,
-    offset: WORK.offset,
-    running_ns: 2_000_000_000,
 };
 const CHANGE: MemberChange =
     MemberChange { kind: ChangeKind::Replace, node: NodeId(3), incarnation: Incarnation(0) };
@@ -636,57 +626,6 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
     ]
 }
 
-fn consumer_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
-    let consumer = ConsumerOpened {
-        request_id: 5,
-        producer_id: ProducerId(2),
-        epoch: Epoch(1),
-        next_sequence: Sequence(7),
-        position: Offset(1000),
-        attempts: 1,
-    };
-    let consumer_row = ConsumerRow {
-        name: "mailer".into(),
-        producer_id: ProducerId(2),
-        epoch: Epoch(1),
-        position: Offset(1000),
-        attempts: 1,
-        idle_ns: 90_000_000_000,
-    };
-    let details = ConsumerDetails {
-        name: "mailer".into(),
-        epoch: Epoch(1),
-        position: Offset(1000),
-        attempts: 1,
-        idle_ns: 90_000_000_000,
-        events_behind: 708,
-        time_behind_ns: 95_000_000_000,
-        deleted_unread: 0,
-    };
-    let done = AdvanceOutcome::Done { first_offset: Offset(1708) };
-    let answered = QueryOutcome::Answered { offset: Offset(1709), answer: b"20" };
-    vec![
-        ("", ServerMessage::ConsumerOpened(consumer)),
-        ("", ServerMessage::Advanced { request_id: 5, outcome: done }),
-        ("", ServerMessage::OffsetFound { request_id: 5, offset: Offset(1708) }),
-        ("", ServerMessage::Consumers { request_id: 5, consumers: vec![consumer_row] }),
-        ("", ServerMessage::NotYet { request_id: 5, wait_ns: 250_000_000 }),
-        ("", ServerMessage::ConsumerDetails { request_id: 5, next: "".into(), consumers: vec![details] }),
-        ("", ServerMessage::Assignment(ASSIGNMENT)),
-        ("", ServerMessage::Workers { request_id: 5, workers: vec![WORKER] }),
-        ("", topic_rows()),
-        (
-            "",
-            ServerMessage::Waiting {
-                request_id: 5,
-                results: vec![Waiting::Since { age_ns: 95_000_000_000 }],
-            },
-        ),
-        ("", ServerMessage::Terms { request_id: 5, terms: vec![id(1, 1), id(3, 40)] }),
-        ("", ServerMessage::QueryReply { request_id: 5, outcome: answered }),
-    ]
-}
-
 fn topic_rows() -> ServerMessage<'static> {
     let first_offset = Offset(17);
     let last_offset = Offset(900);
@@ -713,7 +652,7 @@ const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 4] = [
             from: SubscribeFrom::Offset(Offset(20)),
             credit_bytes: 1 << 20,
             filter: "fills prices",
-            mode: SubscribeMode::Stored { passing: PASSING, passes_timers: false },
+            mode: SubscribeMode::Stored { passing: PASSING },
         }),
     ),
     (

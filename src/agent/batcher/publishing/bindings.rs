@@ -1,0 +1,265 @@
+//! Decides which program may open a consumer, and which resets and deletions are safe.
+//!
+//! A consumer's state must have exactly the events before its position. A program with fewer topics, or without the state, would move the
+//! position past events that the state never gets. A rewind would add events twice. So the leader refuses both, unless the request
+//! says that an operator wants it: `Rebind` and `Rewind`. `states.rs` protects the rows.
+
+use super::{Publishing, WaitingRequest, accepts_events};
+use crate::agent::batcher::context::Context;
+use crate::agent::rings::commands::{BatcherReply, ReplyTo};
+use crate::base::clock::Clock;
+use crate::base::ids::Offset;
+use crate::base::limits::STORED_FILTER_BYTES_MAX;
+use crate::base::shell::shell_word;
+use crate::entry::{
+    Binding, OpenProducer, Passing, RETRY_SUFFIX, consumer_of, encode_open_producer, validate_topic,
+};
+use crate::protocol::client::{ConsumerBinding, Opening, RequestErrorCode, ServerMessage};
+use crate::stream::TopicFilter;
+
+/// Why a program with the `new` binding must not replace one with the `stored` binding.
+fn explain_mismatch(consumer: &str, stored: Binding<&str>, new: Binding<&str>) -> Option<String> {
+    let reset = format!("tercet consumer reset {}", shell_word(consumer));
+    if stored.table != new.table {
+        let describe = |table: &str| {
+            if table.is_empty() { "no state".to_owned() } else { format!("the state '{table}'") }
+        };
+        return Some(format!(
+            "consumer '{consumer}' has {}, but this program has {}, so a table would lack events; use another name, or `{reset} --state {}`",
+            describe(stored.table),
+            describe(new.table),
+            shell_word(new.table)
+        ));
+    }
+    let (old_topics, new_topics) =
+        TopicFilter::parse_list(stored.filter).zip(TopicFilter::parse_list(new.filter))?;
+    (!new_topics.selects_all_of(&old_topics)).then(|| {
+        let options = String::from_iter(new.filter.split(' ').map(|part| format!(" --topic {}", shell_word(part))));
+        format!(
+            "consumer '{consumer}' reads '{}', so it would skip events with '{}'; use another name, or `{reset}{options}`",
+            stored.filter, new.filter
+        )
+    })
+}
+
+fn check_binding(binding: Binding<&str>) -> Result<(), String> {
+    let bytes = binding.text_bytes();
+    if bytes > STORED_FILTER_BYTES_MAX {
+        return Err(format!(
+            "a consumer's topics and state have {bytes} bytes; use at most {STORED_FILTER_BYTES_MAX}, for example with a prefix"
+        ));
+    }
+    let is_valid = TopicFilter::parse_list(binding.filter).is_some()
+        && (binding.table.is_empty() || validate_topic(binding.table).is_ok());
+    is_valid.then_some(()).ok_or_else(|| "a consumer's topics or state are not valid".to_owned())
+}
+
+impl<C: Clock> Publishing<C> {
+    /// `takes_retries`: the client receives retried dead letters.
+    pub fn take_opening(
+        &mut self,
+        reply_to: ReplyTo,
+        name: &str,
+        opening: Opening<'_>,
+        takes_retries: bool,
+        cx: &mut Context,
+    ) {
+        if !accepts_events(cx) {
+            return cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
+        }
+        let is_protected = self.producers.protects_bindings();
+        let bind = |filter, table| Binding {
+            filter: if str::is_empty(filter) { "*" } else { filter },
+            table,
+            is_protected,
+            takes_retries: takes_retries && is_protected,
+        };
+        let reset = |position, passing| OpenProducer { consumer: Some(position), passing, ..name.into() };
+        let taken = match opening {
+            Opening::Reset { position: Offset::ZERO, .. }
+            | Opening::Rewind { position: Offset::ZERO, .. }
+            | Opening::Create { position: Offset::ZERO, .. } => {
+                return cx.refuse(reply_to, RequestErrorCode::BadFilter, "a position must be at least 1");
+            }
+            Opening::Continue { filter, table } => {
+                let binding = bind(filter, table);
+                // In the entry, offset zero keeps the stored position.
+                let open = OpenProducer { binding, ..reset(Offset::ZERO, Passing::NONE) };
+                self.check_program(name, binding).map(|()| self.open_consumer(reply_to, open, cx))
+            }
+            Opening::Create { position, passing, is_shared, filter, table } => {
+                let binding = bind(filter, table);
+                let open = OpenProducer { binding, ..reset(position, passing) };
+                let first = self.list_partitions(name).into_iter().next();
+                let checked = self.check_program(first.as_ref().map_or(name, |(first, _)| first), binding);
+                checked.map(|()| self.create_consumer(reply_to, open, is_shared, cx))
+            }
+            // The previous leader's last entries can have a later position.
+            Opening::Reset { .. } if !cx.has_applied_own_term() && self.has_state(name) => {
+                return cx.refuse(
+                    reply_to,
+                    RequestErrorCode::NotReady,
+                    "the new leader has not committed an entry yet",
+                );
+            }
+            Opening::Reset { position, passing } => self
+                .check_reset(name, position)
+                .map(|()| self.open_consumer(reply_to, reset(position, passing), cx)),
+            Opening::Rewind { position, passing } => {
+                return self.open_consumer(reply_to, reset(position, passing), cx);
+            }
+            Opening::Rebind { filter, table } => {
+                let binding = bind(filter, table);
+                self.check_new_binding(name, binding).map(|()| self.rebind(reply_to, name, binding, cx))
+            }
+        };
+        if let Err(text) = taken {
+            cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
+        }
+    }
+
+    fn has_state(&self, name: &str) -> bool {
+        self.producers.find(name).is_some_and(|known| self.producers.state_of(known.id).is_some())
+    }
+
+    fn check_new_binding(&mut self, name: &str, binding: Binding<&str>) -> Result<(), String> {
+        check_binding(binding)?;
+        self.states.update(&self.producers);
+        match self.states.owners_of(binding.table).find(|owner| *owner != consumer_of(name)) {
+            None => Ok(()),
+            Some(owner) => Err(format!(
+                "the table '{}' is the state of the consumer '{owner}', so events would count twice; use another table, or \
+                 `tercet consumer delete {} --force`",
+                binding.table,
+                shell_word(owner)
+            )),
+        }
+    }
+
+    fn check_program(&mut self, name: &str, binding: Binding<&str>) -> Result<(), String> {
+        self.check_new_binding(name, binding)?;
+        let stored = self.producers.find(name).map(|known| self.producers.binding_of(known.id));
+        let mismatch = stored
+            .filter(|stored| stored.is_protected)
+            .and_then(|stored| explain_mismatch(consumer_of(name), stored, binding));
+        if stored.is_some_and(|stored| stored.takes_retries)
+            && !binding.takes_retries
+            && self.has_retried(name)
+        {
+            let consumer = consumer_of(name);
+            return Err(format!(
+                "this program would skip the retried dead letters of consumer '{consumer}'; use the library of the nodes' release. If \
+                 it has handled all retries, you can instead run `tercet producer delete {}`",
+                shell_word(format!("{consumer}{RETRY_SUFFIX}"))
+            ));
+        }
+        mismatch.map_or(Ok(()), Err)
+    }
+
+    /// Whether the consumer has retries that only it gets. Like them, the sums of a producer begin with cluster version 10.
+    fn has_retried(&self, name: &str) -> bool {
+        let retrying = self.producers.find(&format!("{}{RETRY_SUFFIX}", consumer_of(name)));
+        retrying.is_some_and(|known| {
+            self.producers
+                .marks_of(known.id)
+                .first()
+                .is_some_and(|first| first.next_sequence < known.next_sequence)
+        })
+    }
+
+    fn check_reset(&self, name: &str, position: Offset) -> Result<(), String> {
+        let Some(known) = self.producers.find(name) else { return Ok(()) };
+        let Some(table) = self.producers.state_of(known.id) else { return Ok(()) };
+        // A position counts from its request on, because the rows that came with it can't be taken back.
+        let reached = known.consumer.unwrap_or_default().position.max(self.programs.position_of(known.id));
+        if position >= reached {
+            return Ok(());
+        }
+        Err(format!(
+            "consumer '{name}' is at offset {reached}, so its state '{table}' would count events twice; add --force to `tercet consumer \
+             reset`, or first drop that table with --force"
+        ))
+    }
+
+    /// Why the consumer must not be deleted. A client that wants it anyway first takes its state away.
+    pub(super) fn obstacle_to_deletion(&self, name: &str) -> Option<String> {
+        let table = self.list_partitions(name).into_iter().find_map(|(_, id)| self.producers.state_of(id))?;
+        Some(format!(
+            "consumer '{name}' has the state '{table}', in which a new consumer would count events twice; add --force to `tercet \
+             consumer delete`, or first drop that table with --force"
+        ))
+    }
+
+    /// Opens all partitions with this binding, and replies after the commit of the last one.
+    fn rebind(&mut self, reply_to: ReplyTo, consumer: &str, binding: Binding<&str>, cx: &mut Context) {
+        let partitions = self.list_partitions(consumer);
+        // The check for a reset also refuses an unknown name.
+        let name = partitions.first().map_or(consumer, |(name, _)| name);
+        if let Err(refusal) =
+            self.check_consumer(OpenProducer { consumer: Some(Offset(1)), ..name.into() }, cx)
+        {
+            return cx.refuse(reply_to, refusal.code, &refusal.text);
+        }
+        let mut last_index = None;
+        for (name, id) in partitions {
+            // The operator's client doesn't show what the consumer's program can do.
+            let binding = Binding { takes_retries: self.producers.binding_of(id).takes_retries, ..binding };
+            let open = OpenProducer { consumer: Some(Offset::ZERO), binding, ..name[..].into() };
+            last_index = self.append_request(cx, |context| {
+                encode_open_producer(context, open).expect("the name is valid")
+            });
+        }
+        let request = WaitingRequest::OpenProducer { request_id: reply_to.request_id, uncounted_attempts: 0 };
+        match last_index {
+            Some(index) => self.waiters.add(index, reply_to.connection, request),
+            None => cx.reply(BatcherReply::NotLeader { connection: reply_to.connection }),
+        }
+    }
+
+    /// Whether this producer belongs to a consumer or a service whose retries go only to itself.
+    pub fn has_retries_of(&self, producer: &str) -> bool {
+        let is_consumer = |name| !self.list_partitions(name).is_empty();
+        self.producers.protects_bindings() && producer.strip_suffix(RETRY_SUFFIX).is_some_and(is_consumer)
+    }
+
+    pub fn describe_binding(&self, reply_to: ReplyTo, name: &str, cx: &mut Context) {
+        let ReplyTo { connection, request_id } = reply_to;
+        if !cx.raft.is_leader() {
+            return cx.reply(BatcherReply::NotLeader { connection });
+        }
+        let names = self.list_partitions(consumer_of(name));
+        let partitions = Vec::from_iter(names.iter().filter_map(|(name, _)| self.producers.find(name)));
+        let Some(first) = partitions.first() else {
+            return cx.refuse(reply_to, RequestErrorCode::UnknownConsumer, "no consumer has this name");
+        };
+        let Binding { filter, table, .. } = self.producers.binding_of(first.id);
+        let takes_retries = match first.is_service {
+            true => self.producers.protects_bindings(),
+            false => partitions.iter().all(|known| self.producers.binding_of(known.id).takes_retries),
+        };
+        let replays = partitions.iter().map(|known| known.consumer.unwrap_or_default().replay).collect();
+        let binding =
+            Box::new(ConsumerBinding { filter: filter.into(), table: table.into(), takes_retries, replays });
+        cx.answer(connection, &ServerMessage::Binding { request_id, binding });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Binding, explain_mismatch};
+
+    #[test]
+    fn program_needs_the_state_and_all_topics() {
+        let is_refused = |stored, (filter, table)| {
+            let stored = Binding { filter: stored, table: "totals", ..Binding::NONE };
+            explain_mismatch("sums", stored, Binding { filter, table, ..Binding::NONE }).is_some()
+        };
+        assert!(!is_refused("refunds sales.new", ("refunds sales.*", "totals")));
+        assert!(!is_refused("sales", ("*", "totals")));
+        assert!(is_refused("refunds sales", ("sales", "totals")));
+        assert!(is_refused("sales.*", ("sales.new", "totals")));
+        assert!(is_refused("tercet.later.sales", ("*", "totals")));
+        assert!(is_refused("sales", ("sales", "")));
+        assert!(is_refused("sales", ("sales", "other")));
+    }
+}

@@ -1,0 +1,49 @@
+//! Asks the leader for a consumer's filter and state.
+
+use std::borrow::Cow;
+
+use crate::client::admin::{Admin, Verdict, judge_consumer_error};
+use crate::client::error::Error;
+use crate::protocol::client::{ClientMessage, ConsumerBinding, ServerMessage};
+
+impl Admin {
+    /// `name` can also be that of a partition.
+    pub(in super::super) fn fetch_binding(&mut self, name: &str) -> Result<ConsumerBinding<'static>, Error> {
+        self.ask(
+            |request_id, _| ClientMessage::GetBinding { request_id, name },
+            |answer| match answer {
+                ServerMessage::Binding { binding, .. } => Some(Verdict::Done(ConsumerBinding {
+                    filter: Cow::Owned(binding.filter.to_string()),
+                    table: Cow::Owned(binding.table.to_string()),
+                    takes_retries: binding.takes_retries,
+                    replays: binding.replays.clone(),
+                })),
+                answer => judge_consumer_error(name, answer),
+            },
+        )
+    }
+
+    /// `None`: there is no such consumer, or the leader has release 0.5, which protects nothing.
+    pub(in super::super) fn find_binding(
+        &mut self,
+        name: &str,
+    ) -> Result<Option<ConsumerBinding<'static>>, Error> {
+        match self.fetch_binding(name) {
+            Err(Error::UnknownConsumer { .. } | Error::NeedsUpgrade { .. }) => Ok(None),
+            binding => binding.map(Some),
+        }
+    }
+}
+
+#[cfg(feature = "cli")]
+impl crate::client::cluster::Cluster {
+    pub(crate) fn fetch_binding(&self, name: &str) -> Result<ConsumerBinding<'static>, Error> {
+        crate::client::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;
+        Admin::new(self)?.fetch_binding(name)
+    }
+
+    pub(crate) fn find_binding(&self, name: &str) -> Result<Option<ConsumerBinding<'static>>, Error> {
+        crate::client::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;
+        Admin::new(self)?.find_binding(name)
+    }
+}
