@@ -48,7 +48,8 @@ fn fingerprint(version: &str) -> String {
 
 /// Installs the package into a virtual environment, unless nothing has changed. Returns the interpreter.
 fn install(version: &str) -> PathBuf {
-    let environment = target().join("python");
+    // `.ci/deep pythons` tries other versions, each in a directory of its own.
+    let environment = target().join(std::env::var("TEST_PYTHON_DIR").as_deref().unwrap_or("python"));
     let python = environment.join("bin/python");
     let installed = environment.join("installed");
     fs::create_dir_all(&environment).expect("a writable directory");

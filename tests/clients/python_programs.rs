@@ -49,6 +49,14 @@ fn caught_errors_store_nothing() {
 }
 
 #[test]
+fn programs_end_without_a_crash_or_a_loss() {
+    let mut program = program(&root().join("tests/clients/endings.py"));
+    let cluster = TestCluster::start(1);
+    program.env("TERCET_SERVERS", cluster.servers()).env("NODE_PID", cluster.nodes[0].pid().to_string());
+    spawn_program(&mut program).wait().expect_code(0);
+}
+
+#[test]
 fn edges_of_python() {
     let mut program = program(&root().join("tests/clients/edges.py"));
     let cluster = TestCluster::start(1);
