@@ -289,7 +289,7 @@ class Package(unittest.TestCase):
 class With(unittest.TestCase):
     def test_exception_remains(self) -> None:
         for node in contextlib.nullcontext, silent_node:
-            publisher = CLUSTER.publisher()
+            publisher = tercet.Cluster(timeout=3).publisher()
             with self.assertRaisesRegex(ValueError, "mine") as raised, node(), publisher:
                 publisher.send("with", "1")
                 raise ValueError("mine")

@@ -17,7 +17,7 @@ def wait_until_node_is_frozen() -> None:
 
 
 def publisher() -> None:
-    client = tercet.Cluster().publisher()
+    client = tercet.Cluster(timeout=3).publisher()
     KEPT.append(client)
     wait_until_node_is_frozen()
     client.send("workers", "1")

@@ -82,8 +82,8 @@ impl Warnings {
         // On a busy machine, the leader can answer late.
         let warnings =
             text.lines().filter(|line| line.contains("warning") && !line.contains("no leader within"));
-        // This one is for users who want to copy a table.
-        let warnings = warnings.filter(|line| !line.contains("`tercet table export`"));
+        // These are for users who want all rows of a table.
+        let warnings = warnings.filter(|line| !line.contains("whose events retention has deleted"));
         let given_up = warnings.clone().filter(|line| line.contains(GIVEN_UP)).count();
         Self { given_up, others: warnings.count() - given_up, text: text.to_owned() }
     }
