@@ -8,7 +8,7 @@
 
 use super::error::EntryError;
 use super::event::EventView;
-use super::header::ENTRY_VERSION_SKIPS;
+use super::header::ENTRY_VERSION_DETAILS;
 use crate::base::bytes::ByteReader;
 use crate::base::ids::{COUNTER_MAX, Epoch, Offset, ProducerId, Sequence};
 use crate::base::layout::layout;
@@ -27,7 +27,7 @@ layout! {
         pub id: ProducerId, from 1;
         /// Its current epoch.
         pub epoch: Epoch, from 1;
-        /// How often the event at the position was started.
+        /// The failed attempts at the event at the position.
         pub attempts: u32;
         /// The offset of the first event that isn't done. A lower one than the stored position changes nothing. For a
         /// publisher: its next sequence.
@@ -36,13 +36,15 @@ layout! {
 }
 
 layout! {
-    /// What a publisher has sent under the sequences that it skips. All fields are zero for a consumer.
+    /// The fields that cluster version 10 adds to a position.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-    pub struct Skipped {
-        /// What these events add to the publisher's running sum.
+    pub struct PositionDetails {
+        /// For a publisher: what the events with the skipped sequences add to its running sum.
         pub sum: u64;
-        /// The last of these events that was refused, because its id belongs to another event. 0: none was.
+        /// For a publisher: the last of these events that was refused, because its id belongs to another event. 0: none was.
         pub last_refused: Sequence;
+        /// For a consumer: 1 if it has given up an event, and none has succeeded since.
+        pub is_outage: u8, to 1, reserved 7;
     }
 }
 
@@ -51,19 +53,22 @@ layout! {
 pub struct AdvanceItem {
     pub to: ConsumerPosition,
     /// The default before cluster version 10.
-    pub skipped: Skipped,
+    pub details: PositionDetails,
 }
 
 impl From<ConsumerPosition> for AdvanceItem {
     fn from(to: ConsumerPosition) -> Self {
-        Self { to, skipped: Skipped::default() }
+        Self { to, details: PositionDetails::default() }
     }
 }
 
 impl AdvanceItem {
-    fn parse(reader: &mut ByteReader<'_>, has_skips: bool) -> Result<Self, EntryError> {
+    fn parse(reader: &mut ByteReader<'_>, has_details: bool) -> Result<Self, EntryError> {
         let to = ConsumerPosition::parse(reader)?;
-        Ok(Self { to, skipped: if has_skips { Skipped::parse(reader)? } else { Skipped::default() } })
+        Ok(Self {
+            to,
+            details: if has_details { PositionDetails::parse(reader)? } else { PositionDetails::default() },
+        })
     }
 }
 
@@ -71,22 +76,22 @@ impl AdvanceItem {
 #[derive(Clone, Copy, Debug)]
 pub struct PositionsView<'a> {
     body: &'a [u8],
-    has_skips: bool,
+    has_details: bool,
 }
 
 impl<'a> PositionsView<'a> {
     pub(super) fn parse(version: u8, body: &'a [u8]) -> Result<Self, EntryError> {
-        let has_skips = version == ENTRY_VERSION_SKIPS;
-        let item_bytes = ConsumerPosition::BYTES + if has_skips { Skipped::BYTES } else { 0 };
+        let has_details = version == ENTRY_VERSION_DETAILS;
+        let item_bytes = ConsumerPosition::BYTES + if has_details { PositionDetails::BYTES } else { 0 };
         if !(1..=POSITIONS_MAX * item_bytes).contains(&body.len()) || !body.len().is_multiple_of(item_bytes) {
             return Err(EntryError::Malformed("an advance entry has a wrong size"));
         }
         let mut reader = ByteReader::new(body);
         while reader.left() > 0 {
-            AdvanceItem::parse(&mut reader, has_skips)?;
+            AdvanceItem::parse(&mut reader, has_details)?;
         }
-        let view = Self { body, has_skips };
-        if has_skips && view.items().all(|item| item.skipped == Skipped::default()) {
+        let view = Self { body, has_details };
+        if has_details && view.items().all(|item| item.details == PositionDetails::default()) {
             return Err(EntryError::Malformed("the entry's version does not fit its positions"));
         }
         Ok(view)
@@ -94,8 +99,8 @@ impl<'a> PositionsView<'a> {
 
     pub fn items(&self) -> impl Iterator<Item = AdvanceItem> + use<'a> {
         let mut reader = ByteReader::new(self.body);
-        let has_skips = self.has_skips;
-        std::iter::from_fn(move || AdvanceItem::parse(&mut reader, has_skips).ok())
+        let has_details = self.has_details;
+        std::iter::from_fn(move || AdvanceItem::parse(&mut reader, has_details).ok())
     }
 
     pub fn iter(&self) -> impl Iterator<Item = ConsumerPosition> + use<'a> {

@@ -34,8 +34,8 @@ pub const ENTRY_VERSION_ARCHIVE: u8 = 7;
 pub const ENTRY_VERSION_HISTORY: u8 = 8;
 /// From this cluster version on, a configuration has its cluster version as its format version. So an older build halts at it.
 pub const ENTRY_VERSION_OF_CLUSTER: u8 = 10;
-/// The format version of an `advance` entry with the sums of skipped sequences.
-pub const ENTRY_VERSION_SKIPS: u8 = 10;
+/// The format version of an `advance` entry whose positions have details.
+pub const ENTRY_VERSION_DETAILS: u8 = 10;
 pub const ENTRY_VERSION_MAX: u8 = CLUSTER_VERSION_MAX as u8;
 pub const TRAILER_BYTES: usize = 16;
 /// Smallest entry: header and trailer, no body.
@@ -181,8 +181,8 @@ impl EntryHeader {
             return Err(EntryError::UnknownVersion(raw.version));
         }
         let kind = EntryKind::from_code(raw.kind)?;
-        let has_skips = kind == EntryKind::Advance && raw.version == ENTRY_VERSION_SKIPS;
-        if raw.version != ENTRY_VERSION && kind != EntryKind::Configuration && !has_skips {
+        let has_details = kind == EntryKind::Advance && raw.version == ENTRY_VERSION_DETAILS;
+        if raw.version != ENTRY_VERSION && kind != EntryKind::Configuration && !has_details {
             return Err(EntryError::UnknownVersion(raw.version));
         }
         if raw.flags.get() != 0 {

@@ -46,7 +46,9 @@ mod topic_counts;
 mod trim;
 mod view;
 
-pub use advance::{AdvanceItem, ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionsView, Skipped};
+pub use advance::{
+    AdvanceItem, ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionDetails, PositionsView,
+};
 pub use archive::{
     ArchiveRules, DEAD_LETTERS_PATTERN, ERASURES_MAX, Erasure, FOREVER_NS, History, KEEP_RULES_MAX, KeepRule,
     Keeping, LOST_SPANS_MAX, NEVER, Passing, REMNANT_NS, STOPS_MAX, Span, Stop, Stored, is_keep_pattern,
@@ -115,7 +117,7 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     open_producer::DeletedProducer::LAYOUT,
     LogStart::LAYOUT,
     ConsumerPosition::LAYOUT,
-    Skipped::LAYOUT,
+    PositionDetails::LAYOUT,
     SumMark::LAYOUT,
     StatePart::LAYOUT,
     TopicRow::LAYOUT,

@@ -3,11 +3,11 @@
 //! To *seal* an entry is to give its body a header, checksums and a trailer, for one place in the log. Its bytes never change
 //! afterwards. These functions only return the entry; the caller appends it.
 
-use super::advance::{AdvanceItem, ConsumerPosition, POSITIONS_MAX, Skipped};
+use super::advance::{AdvanceItem, ConsumerPosition, POSITIONS_MAX, PositionDetails};
 use super::configuration::Configuration;
 use super::error::EntryError;
 use super::header::{
-    ENTRY_VERSION, ENTRY_VERSION_SKIPS, EntryHeader, EntryKind, TRAILER_BYTES, encode_trailer, pad8,
+    ENTRY_VERSION, ENTRY_VERSION_DETAILS, EntryHeader, EntryKind, TRAILER_BYTES, encode_trailer, pad8,
 };
 use super::open_producer::{self, DeletedProducer, OpenProducer};
 use super::owned::Entry;
@@ -129,8 +129,8 @@ pub fn encode_configuration(
     configuration.encode_body(&mut buffer);
     let jump = configuration.history.jump_at(context.index);
     assert!(jump.is_none_or(|jump| jump.first == context.base_offset), "a jump begins at the end of the log");
-    let skipped = jump.map_or(0, |jump| jump.span().count());
-    Ok(finish_version(configuration.entry_version(), buffer, EntryKind::Configuration, 0, skipped, context))
+    let details = jump.map_or(0, |jump| jump.span().count());
+    Ok(finish_version(configuration.entry_version(), buffer, EntryKind::Configuration, 0, details, context))
 }
 
 /// An entry that opens a producer's name.
@@ -164,16 +164,16 @@ pub fn encode_delete_producer(context: &SealContext, id: ProducerId) -> Entry {
 /// If the context is out of range (see [`SealContext`]), or there are not 1 to 64 positions.
 pub fn encode_advance(context: &SealContext, items: &[AdvanceItem]) -> Entry {
     assert!((1..=POSITIONS_MAX).contains(&items.len()), "an entry has 1 to {POSITIONS_MAX} positions");
-    let has_skips = items.iter().any(|item| item.skipped != Skipped::default());
+    let has_details = items.iter().any(|item| item.details != PositionDetails::default());
     let mut buffer =
-        start((ConsumerPosition::BYTES + if has_skips { Skipped::BYTES } else { 0 }) * items.len());
-    for AdvanceItem { to, skipped } in items {
+        start((ConsumerPosition::BYTES + if has_details { PositionDetails::BYTES } else { 0 }) * items.len());
+    for AdvanceItem { to, details } in items {
         buffer.put(&to.encode());
-        if has_skips {
-            buffer.put(&skipped.encode());
+        if has_details {
+            buffer.put(&details.encode());
         }
     }
-    let version = if has_skips { ENTRY_VERSION_SKIPS } else { ENTRY_VERSION };
+    let version = if has_details { ENTRY_VERSION_DETAILS } else { ENTRY_VERSION };
     finish_version(version, buffer, EntryKind::Advance, 0, 0, context)
 }
 

@@ -4,17 +4,20 @@
 //! would add cases to all of them. So they know only today's messages, and this file converts at the socket, in both directions.
 //!
 //! Release 0.5 has several messages for one job. It knows no jumps of the offsets, no sums, no rules for ids, no protected
-//! bindings, and no entries with more than 64 events. All other messages have the same bytes in both protocols. The next release empties this file (see `CONTRIBUTING.md`).
+//! bindings, no count of crashes, and no entries with more than 64 events. All other messages have the same bytes in both protocols. The
+//! next release empties this file (see `CONTRIBUTING.md`).
 
 use super::archive::ArchiveAnswer;
 use super::client::{
-    ADDRESS_BYTES_MAX, AckKind, ClientMessage, ConsumerOpened, FILTER_BYTES_MAX, IdsChange, Opening,
+    ADDRESS_BYTES_MAX, AckKind, Advance, ClientMessage, ConsumerOpened, FILTER_BYTES_MAX, IdsChange, Opening,
     ProducerOpened, PublishErrorCode, ReadKind, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom,
-    SubscribeMode, SubscriptionError, SubscriptionErrorCode, TableRead,
+    SubscribeMode, SubscriptionError, SubscriptionErrorCode, Suspects, TableRead,
 };
 use super::frame::{
-    Fields, Frame, FrameWriter, Protocol, ProtocolError, Variants, wire_enum, wire_messages, wire_struct,
+    Field, Fields, Frame, FrameWriter, Protocol, ProtocolError, Variants, wire_enum, wire_messages,
+    wire_struct,
 };
+use crate::base::bytes::ByteWriter;
 use crate::base::ids::{Epoch, GroupId, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::{
     BATCH_EVENTS_MAX, KEY_BYTES_MAX, PREVIOUS_RELEASE, PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX,
@@ -23,7 +26,8 @@ use crate::entry::{Passing, Replay, Span};
 
 mod kind {
     pub use crate::protocol::frame::kind::{
-        ADD_MEMBER, CONSUMER_OPENED, OPEN_CONSUMER, OPEN_PRODUCER, PRODUCER_OPENED, READ_TABLE, SUBSCRIBE,
+        ADD_MEMBER, ADVANCE, CONSUMER_OPENED, OPEN_CONSUMER, OPEN_PRODUCER, PRODUCER_OPENED, READ_TABLE,
+        SUBSCRIBE,
     };
 
     pub const OPEN_ANONYMOUS_PRODUCER: u8 = 0x4a;
@@ -64,6 +68,7 @@ wire_messages! {
             filter: &'a str as name(FILTER_BYTES_MAX),
             table: &'a str as name(TOPIC_BYTES_MAX),
         },
+        ADVANCE => Advance(advance: CountedAdvance<'a>),
         SET_IDS_MAX => SetIdsMax { request_id: u64, ids_max: u32 },
         READ_TABLE => ReadTable {
             request_id: u64,
@@ -115,6 +120,26 @@ struct Consumer<'a> {
     name: &'a str,
 }
 
+/// Release 0.5 has no suspects: its `attempts` include the attempt that is about to begin, which its leader subtracts unless the program
+/// crashes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct CountedAdvance<'a>(Advance<'a>);
+
+impl<'a> Field<'a> for CountedAdvance<'a> {
+    fn put(&self, out: &mut impl ByteWriter) {
+        let attempts = self.0.attempts.saturating_add((self.0.suspects == Suspects::Event).into());
+        Advance { attempts, ..self.0 }.put_position_and_outputs(out);
+    }
+
+    fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
+        let advance = Advance::read_position_and_outputs(f)?;
+        Ok(Self(match advance.attempts.checked_sub(1) {
+            Some(attempts) => Advance { attempts, suspects: Suspects::Event, ..advance },
+            None => advance,
+        }))
+    }
+}
+
 wire_struct!(Start<'a> { subscription, from, credit_bytes, filter: name(FILTER_BYTES_MAX) });
 wire_struct!(NewMember<'a> { request_id, node, client: address(ADDRESS_BYTES_MAX), peer: address(ADDRESS_BYTES_MAX) });
 wire_struct!(Consumer<'a> { request_id, name: name(PRODUCER_NAME_BYTES_MAX) });
@@ -159,6 +184,7 @@ impl<'a> Request<'a> {
             ClientMessage::OpenConsumer { request_id, name, opening } => {
                 Self::of_opening(Consumer { request_id, name }, opening)?
             }
+            ClientMessage::Advance(advance) => Self::Advance(CountedAdvance(advance)),
             ClientMessage::ChangeIds {
                 request_id,
                 change: IdsChange::Defaults { age_ns: 0, ids_max, total: 0 },
@@ -236,6 +262,7 @@ impl<'a> Request<'a> {
             Self::PlaceConsumer { consumer, position, passing, is_new: true, is_shared, filter, table } => {
                 open(consumer, Opening::Create { position, passing, is_shared, filter, table })
             }
+            Self::Advance(CountedAdvance(advance)) => ClientMessage::Advance(advance),
             Self::SetIdsMax { request_id, ids_max } => ClientMessage::ChangeIds {
                 request_id,
                 change: IdsChange::Defaults { age_ns: 0, ids_max, total: 0 },
@@ -263,7 +290,6 @@ impl Reply {
                 })
             }
             Self::ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts } => {
-                let replay = Replay::default();
                 ServerMessage::ConsumerOpened(ConsumerOpened {
                     request_id,
                     producer_id,
@@ -271,7 +297,9 @@ impl Reply {
                     next_sequence,
                     position,
                     attempts,
-                    replay,
+                    crashes: 0,
+                    is_outage: false,
+                    replay: Replay::default(),
                 })
             }
         }

@@ -23,8 +23,10 @@ layout! {
 pub struct ConsumerState {
     /// The offset of the first event that isn't done. Zero: no position is stored yet.
     pub position: Offset,
-    /// The stored number of attempts to handle the event at `position`.
+    /// The failed attempts at the event at `position`.
     pub attempts: u32,
+    /// The consumer has given up an event, and none has succeeded since.
+    pub is_outage: bool,
     /// The consumer was reset since it was last opened.
     pub is_reset: bool,
     /// The missing events that the consumer skips without an error. They are fixed when it is created or reset.
@@ -49,6 +51,7 @@ impl ConsumerState {
             log_end.into_iter().for_each(|log_end| self.note_move(position, log_end));
             self.position = position;
             self.attempts = 0;
+            self.is_outage = false;
         }
     }
 
@@ -65,8 +68,9 @@ impl ConsumerState {
     /// It is not inlined, because the hash of a publisher is computed for each entry.
     #[inline(never)]
     pub(super) fn add_to_hash(&self, hash: u64) -> u64 {
-        let Self { position, attempts, is_reset, passing, replay, service } = *self;
-        let hash = fold64(fold64(hash, position.0), u64::from(attempts) | (u64::from(is_reset) << 32));
+        let Self { position, attempts, is_outage, is_reset, passing, replay, service } = *self;
+        let flags = u64::from(is_reset) | u64::from(is_outage) << 1;
+        let hash = fold64(fold64(hash, position.0), u64::from(attempts) | flags << 32);
         // Without `passing`, the hash must equal that of a build which doesn't know this field.
         let hash = if passing.is_none() {
             hash
@@ -80,10 +84,11 @@ impl ConsumerState {
     }
 
     /// Within an epoch, a position never moves back: a late copy of an older request changes nothing.
-    pub(super) const fn advance(&mut self, position: Offset, attempts: u32) {
+    pub(super) const fn advance(&mut self, position: Offset, attempts: u32, is_outage: bool) {
         if position.0 >= self.position.0 {
             self.position = position;
             self.attempts = attempts;
+            self.is_outage = is_outage;
         }
     }
 }
@@ -112,7 +117,7 @@ mod tests {
         let rewound = |position| {
             let mut consumer = ConsumerState { position: Offset(50), ..ConsumerState::default() };
             consumer.open(Offset(1), Passing::NONE, Some(Offset(60)));
-            consumer.advance(Offset(position), 0);
+            consumer.advance(Offset(position), 0, false);
             consumer
         };
         let replaced = |consumer: ConsumerState, copy| {

@@ -112,13 +112,13 @@ impl Producer {
     }
 
     /// `log_end` is the offset of the next event.
-    fn advance_consumer(&mut self, position: Offset, attempts: u32, log_end: Offset) {
+    fn advance_consumer(&mut self, position: Offset, attempts: u32, is_outage: bool, log_end: Offset) {
         let records_replays = self.is_protected();
         let consumer = self.consumer.as_mut().expect("the producer is a consumer");
         if records_replays && consumer.position == Offset::ZERO {
             consumer.note_move(position, log_end);
         }
-        consumer.advance(position, attempts);
+        consumer.advance(position, attempts, is_outage);
     }
 
     /// Whether the leader may delete this publisher to make space: it has used no sequence, or it is anonymous and has expired.
@@ -140,7 +140,7 @@ impl Producer {
         self.consumer.map(|consumer| consumer.position)
     }
 
-    /// The number of attempts, if this is a consumer that has tried its current event more than once.
+    /// The number of attempts, if this is a consumer that has failed at its current event more than once.
     fn retry_attempts(&self) -> Option<u32> {
         self.consumer.map(|consumer| consumer.attempts).filter(|attempts| *attempts > 1)
     }
@@ -436,7 +436,7 @@ impl ProducerTable {
                 producer.runs.push(run);
             }
             if producer.consumer.is_some() {
-                producer.advance_consumer(position(), 0, next_offset);
+                producer.advance_consumer(position(), 0, false, next_offset);
             }
         });
         Ok(())
@@ -449,7 +449,7 @@ impl ProducerTable {
     /// The producer is unknown or fenced. Nothing changed.
     pub(super) fn move_position(
         &mut self,
-        AdvanceItem { to, skipped }: AdvanceItem,
+        AdvanceItem { to, details }: AdvanceItem,
         now_ns: u64,
     ) -> Result<(), BrokenRule> {
         // Publishers can skip sequences only in cluster versions with ids of events.
@@ -462,7 +462,9 @@ impl ProducerTable {
         let marks_start = self.log_state.ids_max.is_some();
         let LogState { has_sums, next_offset, .. } = self.log_state;
         self.update(to.id, now_ns, |producer| match producer.consumer {
-            Some(_) => producer.advance_consumer(to.position, to.attempts, next_offset),
+            Some(_) => {
+                producer.advance_consumer(to.position, to.attempts, details.is_outage == 1, next_offset)
+            }
             // A publisher's sequence never moves back.
             None if to.position.0 <= producer.next_sequence.0 => {}
             None => {
@@ -475,9 +477,9 @@ impl ProducerTable {
                     });
                 }
                 let next_sequence = Sequence(to.position.0);
-                let last_refused = producer.last_refused.max(skipped.last_refused);
+                let last_refused = producer.last_refused.max(details.last_refused);
                 if has_sums && let Some(sums) = producer.sums_mut() {
-                    sums.add(next_sequence, skipped.sum, last_refused);
+                    sums.add(next_sequence, details.sum, last_refused);
                 }
                 producer.last_refused = last_refused;
                 producer.next_sequence = next_sequence;
@@ -681,7 +683,7 @@ impl ProducerTable {
 }
 
 impl ProducerTable {
-    /// The consumers that have tried their current event more than once, those with the most attempts first.
+    /// The consumers that have failed at their current event more than once, those with the most attempts first.
     pub(super) fn retrying(&self) -> impl Iterator<Item = ProducerId> {
         self.retrying.iter().rev().map(|consumer| consumer.id)
     }

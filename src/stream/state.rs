@@ -44,6 +44,7 @@ pub const LAYOUTS: &[Layout] = &[
     Run::LAYOUT,
     ConsumerRow::LAYOUT,
     Replay::LAYOUT,
+    OutageRow::LAYOUT,
     SavedState::LAYOUT,
     TablesRow::LAYOUT,
     ClockStep::LAYOUT,
@@ -98,6 +99,13 @@ layout! {
     struct ConsumerRow {
         position: Offset;
         attempts: u32;
+    }
+}
+
+layout! {
+    struct OutageRow {
+        /// As in the consumer's last position.
+        is_outage: u8, to 1;
     }
 }
 
@@ -183,7 +191,7 @@ impl Producers {
             for run in producer.runs.iter() {
                 out.put(&run.encode());
             }
-            if let Some(ConsumerState { position, attempts, passing, replay, service, .. }) =
+            if let Some(ConsumerState { position, attempts, is_outage, passing, replay, service, .. }) =
                 producer.consumer
             {
                 out.put(&ConsumerRow { position, attempts }.encode());
@@ -194,6 +202,7 @@ impl Producers {
                 }
                 if self.table().log_state.has_sums {
                     out.put(&replay.encode());
+                    out.put(&OutageRow { is_outage: is_outage.into() }.encode());
                 }
             } else if self.table().log_state.has_sums {
                 let has_sums = producer.sums.is_some().into();
@@ -335,7 +344,9 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
         }
         let passing = passing.unwrap_or(Passing::NONE);
         let replay = if table.log_state.has_sums { Replay::parse(reader)? } else { Replay::default() };
-        producer.consumer = Some(ConsumerState { position, attempts, is_reset, passing, replay, service });
+        let is_outage = table.log_state.has_sums && OutageRow::parse(reader)?.is_outage == 1;
+        producer.consumer =
+            Some(ConsumerState { position, attempts, is_outage, is_reset, passing, replay, service });
     } else if table.log_state.has_sums {
         let PublisherRow { last_refused, has_sums } = PublisherRow::parse(reader)?;
         producer.last_refused = last_refused;

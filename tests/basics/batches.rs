@@ -107,7 +107,7 @@ fn crash_in_a_batch_costs_only_the_bad_event() {
     let mut run = || {
         let mut consumer = open(&client).with_attempts(1);
         let waker = consumer.waker();
-        consumer.run_batch(3, LIMIT, |batch| {
+        consumer.run_batch(3, std::time::Duration::from_secs(1), |batch| {
             calls.push(bodies(batch));
             assert!(!bodies(batch).contains('x'), "a crash");
             if bodies(batch) == "3" { Ok(waker.wake()?) } else { Ok(()) }

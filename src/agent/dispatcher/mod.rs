@@ -105,7 +105,7 @@ struct ClientState {
     uncommitted: Uncommitted,
     /// Unanswered requests with outputs of a consumer. Each request has one answer, so it counts as one event.
     outputs: Uncommitted,
-    /// The latest consumers or partitions whose positions the client has sent. The batcher gets `ConsumerClosed` for each.
+    /// The latest consumers or partitions that the client has opened or advanced. The batcher gets `ConsumerClosed` for each.
     consumers: VecDeque<ProducerId>,
     /// The client has sent `work`, so it may open only those partitions of its consumer that the leader has assigned to it.
     is_worker: bool,
@@ -260,7 +260,11 @@ impl<N: Net> Dispatcher<N> {
                 self.send(connection, |group, out| ServerMessage::PublishError(error).encode(group, out));
             }
             BatcherReply::Opened { connection, opened } => {
-                let Some(protocol) = self.client(connection).map(|client| client.protocol) else { return };
+                let Some(client) = self.client(connection) else { return };
+                if let ServerMessage::ConsumerOpened(opened) = &*opened {
+                    client.state.note_consumer(opened.producer_id);
+                }
+                let protocol = client.protocol;
                 self.send(connection, |group, out| protocol.encode_reply(&opened, group, out));
             }
             BatcherReply::Message { connection, frame } => {
@@ -605,6 +609,8 @@ impl<N: Net> Dispatcher<N> {
                 next_sequence: advance.next_sequence,
                 position: advance.position,
                 attempts: advance.attempts,
+                is_outage: advance.is_outage,
+                suspects: advance.suspects,
                 outputs: self.parse_publish(id, limited, &advance.outputs(), received)?,
             })),
             _ => Handled::Request(BatcherRequest::message(id, limited, protocol, frame)),

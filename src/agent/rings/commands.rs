@@ -25,7 +25,7 @@ use crate::net::SharedBytes;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 use crate::protocol::client::{
     AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage,
-    StatusReply, Waiting,
+    StatusReply, Suspects, Waiting,
 };
 use crate::protocol::frame::{Frame, FrameHeader, Protocol};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
@@ -292,6 +292,8 @@ pub struct AdvanceFrame {
     pub next_sequence: Sequence,
     pub position: Offset,
     pub attempts: u32,
+    pub is_outage: bool,
+    pub suspects: Suspects,
     /// The outputs stay in one entry. There may be none.
     pub outputs: PublishFrame,
 }
@@ -305,7 +307,7 @@ pub enum BatcherRequest {
     /// A transaction.
     PublishTogether(PublishFrame, Arc<[Condition]>),
     Advance(AdvanceFrame),
-    /// A connection that has sent positions of this consumer has closed.
+    /// A connection that has opened this consumer, or sent its positions, has closed.
     ConsumerClosed {
         connection: ConnectionId,
         consumer: ProducerId,

@@ -50,7 +50,7 @@ pub struct ConsumerStatus {
     /// Number of unread events that retention has deleted, without those that the consumer passes. It stops at them until it is
     /// [reset](Cluster::reset_consumer).
     pub deleted_unread: u64,
-    /// How often the event at `position` was started and not finished, as far as it is stored.
+    /// The failed attempts at the event at `position`.
     pub attempts: u32,
     /// How often its name was opened or reset.
     pub epoch: u32,

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use super::outputs::Outputs;
 use super::partitions::Progress;
-use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use crate::base::ids::{Epoch, ProducerId, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
@@ -21,16 +21,14 @@ use crate::entry::{PARTITIONS, Replay};
 use crate::protocol::client::{Advance, ClientMessage, ConsumerOpened};
 
 struct Request {
-    position: Offset,
-    /// How often the event at `position` was started and not finished.
-    attempts: u32,
+    progress: Progress,
     /// Number of events that it marks as done.
     done: usize,
     /// The sequence of its first output, or of the next one.
     next_sequence: Sequence,
     output_count: u16,
     outputs: Vec<u8>,
-    /// The position and attempts that remain if its outputs are refused.
+    /// The progress that remains if its outputs are refused.
     before: Progress,
 }
 
@@ -43,7 +41,7 @@ impl Request {
         if !has_both || usize::from(count) > BATCH_EVENTS_MAX || bytes > EVENT_BYTES_MAX {
             return Some(later);
         }
-        self.position = later.position;
+        self.progress = later.progress;
         self.done += later.done;
         self.output_count = count;
         self.outputs.extend(later.outputs);
@@ -80,9 +78,7 @@ pub(super) struct Advances {
     /// The lease's number of renewals when the partition was opened.
     renewals: u32,
     replay: Replay,
-    /// The stored count of attempts at the opening.
-    inherited_attempts: u32,
-    /// The position and attempts of the last request since the opening, answered or not.
+    /// The last request since the opening, answered or not.
     last: Progress,
     list: VecDeque<Request>,
     /// The number of the first request in `list`.
@@ -113,8 +109,7 @@ impl Advances {
         self.renewals = renewals;
         self.replay = opened.replay;
         self.next_sequence = opened.next_sequence.max(Sequence(1));
-        self.inherited_attempts = opened.attempts;
-        self.last = Progress { position: opened.position, attempts: opened.attempts };
+        self.last = Progress::at_opening(opened);
     }
 
     pub fn check_invariants(&self) {
@@ -187,17 +182,16 @@ impl Advances {
         number < self.first_number
     }
 
-    /// `done` more events are done, and the next one was started `attempts` times.
+    /// `done` more events are done.
     pub fn add(&mut self, progress: Progress, done: usize, outputs: Option<Outputs>, load: &mut Load) {
         self.last = progress;
-        let Progress { position, attempts } = progress;
         let before = outputs.as_ref().map_or(progress, Outputs::before);
         let (output_count, outputs) = outputs.map_or((0, Vec::new()), Outputs::into_encoded);
         let next_sequence = self.next_sequence;
         self.next_sequence = next_sequence.plus(u64::from(output_count));
         load.done += done;
         load.bytes += outputs.len();
-        let mut request = Request { position, attempts, done, next_sequence, output_count, outputs, before };
+        let mut request = Request { progress, done, next_sequence, output_count, outputs, before };
 
         // A position that was never sent is outdated now.
         if self.last_new().is_some_and(|last| last.output_count == 0) {
@@ -224,13 +218,16 @@ impl Advances {
             None => self.list.len(),
         };
         for (number, request) in (self.first_number..).zip(&self.list).take(end).skip(self.sent) {
+            let Progress { position, attempts, is_outage, suspects } = request.progress;
             let advance = Advance {
                 request_id: number * PARTITIONS as u64 + partition as u64,
                 producer_id: self.producer_id,
                 epoch: self.epoch,
                 next_sequence: request.next_sequence,
-                position: request.position,
-                attempts: request.attempts,
+                position,
+                attempts,
+                is_outage,
+                suspects,
                 event_count: request.output_count,
                 bytes: &request.outputs,
             };
@@ -279,14 +276,11 @@ impl Advances {
         self.remove(self.list.len(), load);
     }
 
-    /// The last position, without the attempts that this program has added. `None`: it has added none.
-    pub fn find_uncounted_progress(&self) -> Option<Progress> {
-        let attempts = self.inherited_attempts;
-        (self.last.attempts > attempts).then_some(Progress { attempts, ..self.last })
+    pub const fn last(&self) -> Progress {
+        self.last
     }
 
-    /// Outputs were refused, so their event isn't done. But its handler hasn't failed, so the attempt doesn't count. False: this
-    /// request has no outputs.
+    /// Outputs were refused, so their event isn't done. False: this request has no outputs.
     pub fn take_back(&mut self, number: u64, load: &mut Load) -> bool {
         let refused = self.list.get((number - self.first_number) as usize);
         let Some(refused) = refused.filter(|request| request.output_count > 0) else { return false };

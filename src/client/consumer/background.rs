@@ -3,7 +3,7 @@
 //! It reports that the program is alive, sends outputs and positions, and gives up the partitions that others are to get. It never
 //! touches the readers, whose event the program borrows. Calls do all this themselves, and hold the lock while they wait.
 //!
-//! Without this thread, a slow handler would look like a frozen program, and lose its partitions. The thread changes the engine under the
+//! Without this thread, a slow handler would look like a frozen program, and lose its partitions. The thread changes the driver under the
 //! same lock. A *ring* here is the buffer of a connection in shared memory; the thread refills it while outputs wait.
 
 use std::ops::{Deref, DerefMut};
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::engine::Engine;
+use super::driver::Driver;
 use crate::base::threads::spawn_without_signals;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
@@ -25,41 +25,41 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const REFILL_INTERVAL: Duration = Duration::from_millis(2);
 
 struct Shared {
-    engine: Mutex<Engine>,
+    driver: Mutex<Driver>,
     /// The thread ends when this is false.
     is_thread_wanted: AtomicBool,
     /// The thread only refills rings. It reports nothing else, so a program whose event loop hangs is still replaced.
     only_refills: AtomicBool,
 }
 
-/// The engine during a call. The process can end after any call, so each call ends by updating a flag for the warning about unacknowledged
+/// The driver during a call. The process can end after any call, so each call ends by updating a flag for the warning about unacknowledged
 /// work at exit.
-pub(super) struct LockedEngine<'a>(MutexGuard<'a, Engine>);
+pub(super) struct LockedDriver<'a>(MutexGuard<'a, Driver>);
 
-impl Deref for LockedEngine<'_> {
-    type Target = Engine;
+impl Deref for LockedDriver<'_> {
+    type Target = Driver;
 
-    fn deref(&self) -> &Engine {
+    fn deref(&self) -> &Driver {
         &self.0
     }
 }
 
-impl DerefMut for LockedEngine<'_> {
-    fn deref_mut(&mut self) -> &mut Engine {
+impl DerefMut for LockedDriver<'_> {
+    fn deref_mut(&mut self) -> &mut Driver {
         &mut self.0
     }
 }
 
-impl Drop for LockedEngine<'_> {
+impl Drop for LockedDriver<'_> {
     fn drop(&mut self) {
         self.0.note_pending_position();
     }
 }
 
 impl Shared {
-    fn lock(&self) -> LockedEngine<'_> {
+    fn lock(&self) -> LockedDriver<'_> {
         // Only the program's own functions panic under the lock, and they change nothing.
-        LockedEngine(self.engine.lock().unwrap_or_else(PoisonError::into_inner))
+        LockedDriver(self.driver.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Refills a full ring until all outputs are sent. The heartbeats wait behind the outputs, so one refill in each interval would delay
@@ -74,13 +74,13 @@ impl Shared {
 
     fn refill_until_sent(&self) -> Result<(), Error> {
         while self.is_thread_wanted.load(Ordering::Relaxed) {
-            let mut engine = self.lock();
-            if !engine.has_full_ring() {
+            let mut driver = self.lock();
+            if !driver.has_full_ring() {
                 break;
             }
-            let descriptor = engine.refill_ring()?;
-            drop(engine);
-            // SAFETY: the engine keeps this descriptor open, and lives as long as `self`.
+            let descriptor = driver.refill_ring()?;
+            drop(driver);
+            // SAFETY: the driver keeps this descriptor open, and lives as long as `self`.
             let descriptor = unsafe { BorrowedFd::borrow_raw(descriptor) };
             wait_for_any(&[descriptor], Duration::ZERO, REFILL_INTERVAL)
                 .map_err(Error::system("wait for the network"))?;
@@ -89,7 +89,7 @@ impl Shared {
     }
 }
 
-/// Owns an engine and its thread.
+/// Owns a driver and its thread.
 pub(super) struct Handle {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -98,9 +98,9 @@ pub(super) struct Handle {
 }
 
 impl Handle {
-    pub fn new(engine: Engine) -> Self {
+    pub fn new(driver: Driver) -> Self {
         let shared = Arc::new(Shared {
-            engine: Mutex::new(engine),
+            driver: Mutex::new(driver),
             is_thread_wanted: AtomicBool::new(true),
             only_refills: AtomicBool::new(false),
         });
@@ -114,7 +114,7 @@ impl Handle {
 
     /// The program's calls do the thread's work from now on. But unlike a socket, a ring sends no large outputs between two calls.
     pub fn leave_to_event_loop(&mut self) {
-        if self.lock().is_ok_and(|engine| engine.has_rings()) {
+        if self.lock().is_ok_and(|driver| driver.has_rings()) {
             if !self.shared.only_refills.swap(true, Ordering::Relaxed) {
                 self.spawn_unless_running();
             }
@@ -151,12 +151,12 @@ impl Handle {
     }
 
     /// An error in a forked child: there the lock may be held by a thread that doesn't exist.
-    pub fn lock(&self) -> Result<LockedEngine<'_>, Error> {
+    pub fn lock(&self) -> Result<LockedDriver<'_>, Error> {
         self.process.check()?;
-        let mut engine = self.shared.lock();
+        let mut driver = self.shared.lock();
         // The program no longer waits for the descriptor, so the thread may receive again.
-        engine.disarm();
-        Ok(engine)
+        driver.disarm();
+        Ok(driver)
     }
 
     /// Stops the thread and waits for it. The caller must not hold the lock, which the thread may need.

@@ -3,8 +3,8 @@
 //! Batches let a handler share one slow operation, such as a database insert, among many events. An *attempt* lasts from `begin_batch` to
 //! `commit_batch` or `fail`. A [`Batch`] owns copies of its events, and buffers their *outputs*: the events to publish.
 //!
-//! `begin_batch` moves the subscriptions past the events, but doesn't mark them as done. It can also store earlier positions and counts of
-//! attempts in the cluster, and publish a dead letter for an event that has no attempts left. `commit_batch` marks the events as done, and
+//! `begin_batch` moves the subscriptions past the events, but doesn't mark them as done. It can also store earlier positions in the
+//! cluster, and publish a dead letter for an event that has no attempts left. `commit_batch` marks the events as done, and
 //! queues their positions and outputs for the leader. It doesn't wait for the answer.
 
 use std::error::Error as StdError;
@@ -121,12 +121,12 @@ impl Consumer {
         }
         // If the consumer has no thread and an event was slow, this starts the thread that reports that the program is alive.
         self.watch_event_time();
-        let mut engine = self.engine.lock()?;
+        let mut driver = self.driver.lock()?;
         let size = Size { events_max, wait: Some(wait) };
         let first =
-            engine.call(timeout, |engine, deadline| engine.begin(&mut self.readers, size, deadline))?;
+            driver.call(timeout, |driver, deadline| driver.begin(&mut self.readers, size, deadline))?;
         // `take_batch` takes the copies of the events from the engine. The attempt stays open.
-        Ok(first.map(|_| engine.take_batch()).map(|(events, outputs)| Batch { events, outputs }))
+        Ok(first.map(|_| driver.take_batch()).map(|(events, outputs)| Batch { events, outputs }))
     }
 
     /// [`commit`](Self::commit) for all events of a batch.

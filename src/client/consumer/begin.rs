@@ -48,13 +48,13 @@ impl Consumer {
     /// Those of [`next`](Self::next).
     pub fn begin(&mut self, timeout: Duration) -> Result<Option<(StoredEvent<'_>, Outputs)>, Error> {
         self.watch_event_time();
-        let mut engine = self.engine.lock()?;
+        let mut driver = self.driver.lock()?;
         // Without `wait`, the engine makes no copy, and the program borrows the event from its reader.
         let size = Size { events_max: 1, wait: None };
         let found =
-            engine.call(timeout, |engine, deadline| engine.begin(&mut self.readers, size, deadline))?;
+            driver.call(timeout, |driver, deadline| driver.begin(&mut self.readers, size, deadline))?;
         let event = found.and_then(|found| self.readers.event(found));
-        Ok(event.map(|event| (event, engine.outputs_of(0, &event))))
+        Ok(event.map(|event| (event, driver.outputs_of(0, &event))))
     }
 
     /// The event is done. The cluster writes its outputs together with the new position, or not at all. Doesn't wait for this:
@@ -76,18 +76,18 @@ impl Consumer {
         all: impl AsRef<[Outputs]> + IntoIterator<Item = Outputs>,
     ) -> Result<(), Error> {
         self.watch_event_time();
-        if self.standby.is_some() && self.engine.lock()?.is_current(all.as_ref()) {
+        if self.standby.is_some() && self.driver.lock()?.engine().is_current(all.as_ref()) {
             self.check_state(all.as_ref())?;
         }
-        let mut engine = self.engine.lock()?;
-        if !engine.is_current(all.as_ref()) {
+        let mut driver = self.driver.lock()?;
+        if !driver.engine().is_current(all.as_ref()) {
             return Err(Error::NotBegun);
         }
         match all.as_ref().iter().try_for_each(Outputs::check) {
-            Ok(()) => engine.commit(&mut self.readers, all),
+            Ok(()) => driver.commit(&mut self.readers, all),
             Err(error) => {
                 // `fail` takes the lock itself.
-                drop(engine);
+                drop(driver);
                 self.fail(error)
             }
         }
@@ -101,7 +101,7 @@ impl Consumer {
         let Some(standby) = standby.filter(|_| !has_asked) else { return Ok(()) };
         let Some(read) = standby.read_until() else { return Ok(()) };
         // Without the lock, so that the thread keeps the consumer meanwhile.
-        let cluster = self.engine.lock()?.cluster().clone();
+        let cluster = self.driver.lock()?.cluster().clone();
         // If the log can't be read, the state may be old.
         if !cluster.has_events_of(&self.name, read.position, read.filter).unwrap_or(true) {
             return Ok(());
@@ -112,7 +112,7 @@ impl Consumer {
             self.name
         ));
         // `fence` stores the last position, releases the consumer to other programs, and makes all later calls fail.
-        Err(self.engine.lock()?.fence(&mut self.readers))
+        Err(self.driver.lock()?.fence(&mut self.readers))
     }
 
     /// The attempt has failed, and its outputs are dropped. The same event comes again after a pause, or becomes a dead letter: see
@@ -127,7 +127,7 @@ impl Consumer {
         let error = error.into();
         let text = explain(&*error);
         let is_rejected = has_rejected(&*error, &text);
-        self.engine.lock()?.fail(&mut self.readers, &text, is_rejected)
+        self.driver.lock()?.fail(&mut self.readers, &text, is_rejected)
     }
 
     /// The program ends during an attempt, or during the pause after a failure, which the end may have caused. So this attempt doesn't
@@ -137,7 +137,7 @@ impl Consumer {
     /// The consumer has ended.
     #[doc(hidden)]
     pub fn abandon(&mut self) -> Result<(), Error> {
-        self.engine.lock()?.abandon()
+        self.driver.lock()?.abandon()
     }
 
     /// The event or the batch that the program has isn't done, and comes again: at the next call, or at the next start. It doesn't
@@ -161,7 +161,7 @@ impl Consumer {
     /// # Errors
     /// The consumer has ended, as for [`next`](Self::next).
     pub fn give_back(&mut self) -> Result<(), Error> {
-        self.engine.lock()?.give_back()
+        self.driver.lock()?.give_back()
     }
 
     /// Lets other programs continue, as if this one had dropped the consumer. The current event is [given back](Self::give_back).
@@ -170,6 +170,6 @@ impl Consumer {
     /// # Errors
     /// The consumer has ended, as for [`next`](Self::next).
     pub fn release(&mut self) -> Result<(), Error> {
-        self.engine.lock()?.release(&mut self.readers)
+        self.driver.lock()?.release(&mut self.readers)
     }
 }

@@ -9,39 +9,58 @@
 //!
 //! The *descriptor* is the file descriptor on which a caller, such as an event loop, waits for all connections of the consumer.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::outputs::Outputs;
-use super::partitions::Progress;
-use super::requests::ConsumerRequests;
-use super::worker::Worker;
+use super::engine::{Deadline, Engine};
 use crate::base::clock::NS_PER_MS;
-use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::links::{Links, Waker};
-use crate::client::requests::queue::{Queue, Requests, SHORT_WAIT};
+use crate::client::links::{LinkRef, Links, Waker};
+use crate::client::requests::queue::{Answer, Queue, Requests, SHORT_WAIT};
 use crate::client::system::ns;
 use crate::entry::partitions_in;
-use crate::protocol::client::Purpose;
+use crate::protocol::client::{Purpose, ServerMessage};
 
-/// Most bytes of unanswered outputs, before those of one more event.
-const BYTES_MAX: usize = 8 << 20;
 /// A busy caller sends and receives at least this often.
 const TURN_INTERVAL_NS: u64 = NS_PER_MS;
 
-/// Until when a call may wait, in the time of [`LeaderQueue::now_ns`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Deadline(u64);
+/// The queue holds the engine, because it needs the engine's requests at each turn.
+impl Requests for Engine {
+    fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
 
-impl Deadline {
-    pub(super) const PAST: Self = Self(0);
+    fn waiting_events(&self) -> usize {
+        self.requests.waiting_events()
+    }
+
+    fn expects_answer(&self) -> bool {
+        self.requests.expects_answer()
+    }
+
+    fn send(&mut self, links: &mut Links, link: LinkRef) {
+        self.requests.send(links, link);
+    }
+
+    fn rewind(&mut self) {
+        self.requests.rewind();
+    }
+
+    fn on_answer<'a>(
+        &mut self,
+        links: &mut Links,
+        link: LinkRef,
+        message: &ServerMessage<'a>,
+    ) -> Result<Answer<'a>, Error> {
+        self.requests.on_answer(links, link, message)
+    }
 }
 
 pub(super) struct LeaderQueue {
-    queue: Queue<ConsumerRequests>,
+    queue: Queue<Engine>,
+    /// There was no request after the last turn, so the timeout begins with the next turn.
+    was_idle: bool,
     /// The last result of `take_woken`.
     was_woken: bool,
     /// When the lease was last valid, in the time of `Links::active_ns`.
@@ -53,10 +72,11 @@ pub(super) struct LeaderQueue {
 impl LeaderQueue {
     /// `expected` is `cluster` with the id that the readers have seen, so positions go to the same cluster. Status requests use `cluster`,
     /// because control connections get another id.
-    pub(super) fn new(cluster: &Cluster, expected: &Cluster, worker: Worker) -> Result<Self, Error> {
+    pub(super) fn new(cluster: &Cluster, expected: &Cluster, engine: Engine) -> Result<Self, Error> {
         let links = Admin::with_purpose(expected, Purpose::Publisher)?.into_links();
         Ok(Self {
-            queue: Queue::new(cluster, links, ConsumerRequests::new(worker)),
+            queue: Queue::new(cluster, links, engine),
+            was_idle: true,
             was_woken: false,
             allowed_ns: 0,
             has_refused_outputs: false,
@@ -72,11 +92,11 @@ impl LeaderQueue {
         self.queue.cluster()
     }
 
-    pub(super) const fn requests(&self) -> &ConsumerRequests {
+    pub(super) const fn engine(&self) -> &Engine {
         &self.queue.requests
     }
 
-    pub(super) const fn requests_mut(&mut self) -> &mut ConsumerRequests {
+    pub(super) const fn engine_mut(&mut self) -> &mut Engine {
         &mut self.queue.requests
     }
 
@@ -117,13 +137,8 @@ impl LeaderQueue {
         &self.queue.links
     }
 
-    /// The time of the last turn. It saves reading the clock, because a busy caller makes a turn each millisecond.
-    pub(super) const fn last_turn_ns(&self) -> u64 {
-        self.queue.turned_ns()
-    }
-
     pub(super) fn is_idle(&self) -> bool {
-        self.queue.requests.is_empty()
+        self.engine().requests.is_empty()
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -132,33 +147,15 @@ impl LeaderQueue {
 
     /// Whether the leader lets this program start events.
     pub(super) fn is_allowed(&self) -> bool {
-        self.queue.requests.worker().is_allowed(self.now_ns())
-    }
-
-    /// The outputs of an event, of which there are none yet. It was tried `attempts` times before.
-    pub(super) fn outputs_of(&self, partition: usize, event: Offset, attempts: u32) -> Outputs {
-        let requests = &self.queue.requests;
-        Outputs::new(
-            requests.worker().share_name(),
-            event,
-            attempts,
-            requests.advances()[partition].next_sequence(),
-        )
-        .with_system(Arc::clone(&self.cluster().system))
-    }
-
-    /// Adds requests that open these partitions.
-    pub(super) fn open(&mut self, partitions: u64) {
-        self.queue.for_adding().open(partitions);
-    }
-
-    pub(super) fn add(&mut self, partition: usize, to: Progress, done: usize, outputs: Option<Outputs>) {
-        self.queue.for_adding().add(partition, to, done, outputs);
+        self.engine().worker().is_allowed(self.now_ns())
     }
 
     /// Sends the new requests of these partitions now, unless later outputs can join them.
     pub(super) fn send_soon(&mut self, partitions: u64) -> Result<(), Error> {
-        let requests = &self.queue.requests;
+        if partitions == 0 {
+            return Ok(());
+        }
+        let requests = &self.engine().requests;
         let is_full = partitions_in(partitions).any(|partition| requests.advances()[partition].is_full());
         if is_full || !requests.expects_answer() { self.turn(Duration::ZERO) } else { self.turn_if_due() }
     }
@@ -171,32 +168,41 @@ impl LeaderQueue {
 
     /// Sends requests, and receives answers for at most `timeout`.
     pub(super) fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
-        self.check()?;
+        self.begin_turn()?;
         let result = self.queue.turn(timeout.min(self.until_worker_is_due()));
         self.end_turn().and(result)
     }
 
     fn until_worker_is_due(&self) -> Duration {
-        let worker = self.queue.requests.worker();
+        let worker = self.engine().worker();
         let now_ns = self.now_ns();
-        worker.until_silent(now_ns).min(self.queue.requests.until_retry(now_ns))
+        worker.until_silent(now_ns).min(self.engine().requests.until_retry(now_ns))
+    }
+
+    fn begin_turn(&mut self) -> Result<(), Error> {
+        if self.was_idle && !self.is_idle() {
+            self.queue.restart_timeout();
+        }
+        self.check()
     }
 
     /// Disconnects a silent leader once the lease has ended. Ends the consumer if the cluster has refused outputs.
     fn end_turn(&mut self) -> Result<(), Error> {
-        let worker = self.queue.requests.worker();
         let now_ns = self.queue.turned_ns();
+        self.engine_mut().turn_ns = now_ns;
+        self.was_idle = self.is_idle();
+        let worker = self.engine().worker();
         if worker.is_allowed(now_ns) {
             self.allowed_ns = self.queue.links.active_ns();
         } else if let Some(link) = self.queue.open_link().filter(|_| worker.until_silent(now_ns).is_zero()) {
             self.queue.links.disconnect(link, "the node is silent");
             self.queue.step();
         }
-        let Some(refusal) = self.queue.requests.take_refusal() else { return Ok(()) };
+        let Some(refusal) = self.engine_mut().requests.take_refusal() else { return Ok(()) };
         // A last request stores the position before the refused outputs. This waits up to a second for its answer.
         self.queue.finish(SHORT_WAIT);
         // Other partitions may have got the same refusal meanwhile.
-        self.queue.requests.take_refusal();
+        self.engine_mut().requests.take_refusal();
         self.has_refused_outputs = true;
         Err(self.end(refusal))
     }
@@ -217,7 +223,7 @@ impl LeaderQueue {
 
     /// The caller then waits for the descriptor, for at most the returned time.
     pub(super) fn prepare_wait(&mut self) -> Result<Duration, Error> {
-        let requests = &self.queue.requests;
+        let requests = &self.engine().requests;
         let has_unsent =
             partitions_in(requests.storing()).any(|partition| requests.advances()[partition].has_unsent());
         if has_unsent || self.queue.links.prepare_wait().min(self.until_worker_is_due()).is_zero() {
@@ -251,7 +257,7 @@ impl LeaderQueue {
         // The next call gets a whole timeout again.
         self.allowed_ns = self.queue.links.active_ns();
         let timeout = self.cluster().timeout;
-        let obstacle = self.queue.requests.take_obstacle();
+        let obstacle = self.engine_mut().requests.take_obstacle();
         Err(obstacle.unwrap_or_else(|| {
             self.cluster().explain(self.queue.explain_timeout(timeout), limit.min(timeout))
         }))
@@ -265,38 +271,17 @@ impl LeaderQueue {
         Ok(())
     }
 
-    /// Waits until at most `done_max` events are done without an answer. Zero: until there is no request. False: the time is over, or
-    /// a waker has ended the wait.
-    pub(super) fn wait_unless_woken(&mut self, done_max: usize, deadline: Deadline) -> Result<bool, Error> {
-        while !self.has_stored(done_max) {
-            let left = self.until(deadline);
-            self.wait_for_answers(left)?;
-            if self.take_woken() {
-                return Ok(false);
-            }
-            if left.is_zero() {
-                return Ok(self.has_stored(done_max));
-            }
-        }
-        Ok(true)
-    }
-
-    pub(super) fn has_stored(&self, done_max: usize) -> bool {
-        let load = self.queue.requests.load();
-        load.done() <= done_max && load.bytes() <= BYTES_MAX && (done_max > 0 || self.is_idle())
-    }
-
     /// The time until a wait for answers fails.
     pub(super) fn until_no_progress(&self) -> Duration {
-        self.queue.until_no_progress(0)
+        if self.was_idle { self.cluster().timeout } else { self.queue.until_no_progress(0) }
     }
 
     pub(super) fn wait_for_answers(&mut self, limit: Duration) -> Result<(), Error> {
-        self.check()?;
+        self.begin_turn()?;
         let result = self.queue.wait(limit.min(self.until_worker_is_due()));
         // The leader's own reason explains a timeout better than the general error.
         let result = result.map_err(|error| match error.is_temporary() {
-            true => self.queue.requests.take_obstacle().unwrap_or(error),
+            true => self.engine_mut().requests.take_obstacle().unwrap_or(error),
             false => error,
         });
         self.end_turn().and(result)
@@ -314,8 +299,9 @@ impl LeaderQueue {
         if let Some(link) = self.queue.open_link() {
             self.queue.links.disconnect(link, "the program has released the consumer");
         }
-        let worker = self.queue.requests.worker().successor(&*self.cluster().system);
-        self.queue.requests = ConsumerRequests::new(worker);
+        let worker = self.engine().worker().successor(&*self.cluster().system);
+        self.engine_mut().restart(worker);
+        self.was_idle = true;
     }
 
     /// The error that has ended this consumer, if there is one.

@@ -6,22 +6,23 @@
 //! A shared consumer has 64 *partitions*, each with its own position, and the leader divides them among the programs (*workers*). Any
 //! other consumer has one partition. A set of partitions is a `u64` with one bit for each partition.
 //!
-//! The *engine* has the state, behind a lock. A thread uses it between calls, to report that the program is alive. If the program has an
-//! event loop (`wait`, `arm`), that thread ends, unless shared memory needs it or an event was slow.
+//! The *engine* decides, and the *driver* does its I/O. Both are behind a lock, so that a thread can report between calls that the program
+//! is alive. If the program has an event loop (`wait`, `arm`), that thread ends, unless shared memory needs it or an event was slow.
 //!
 //! ```text
 //!   Consumer ─▶ readers: one or two Subscribers receive the events
-//!            ─▶ engine ◀─ background (the thread)
-//!                 ├─ attempt: the events that the program holds
-//!                 ├─ partitions: how far each partition is
-//!                 └─ leader_queue ─▶ requests ─▶ worker, lease: which partitions this program has
-//!                                             ─▶ advances: positions and outputs
+//!            ─▶ driver ◀─ background (the thread)
+//!                 └─ leader_queue ─▶ engine ─▶ attempt: the events that the program holds
+//!                                           ─▶ partitions: how far each partition is
+//!                                           ─▶ requests ─▶ worker, lease: which partitions this program has
+//!                                                       ─▶ advances: positions and outputs
 //! ```
 
 mod advances;
 mod background;
 mod batch;
 mod begin;
+mod driver;
 mod engine;
 mod leader_queue;
 mod lease;
@@ -130,7 +131,7 @@ use crate::client::error::warn::warn;
 /// exact topic of a skipped output.
 pub struct Consumer {
     name: String,
-    engine: Handle,
+    driver: Handle,
     readers: Readers,
     waker: Waker,
     /// Set if the program began as a standby, until its first outputs are checked for an old state (`standby.rs`).
@@ -148,20 +149,20 @@ impl Consumer {
 
     /// Without a thread, each program would lose a slow event to the next one, for ever. So the first slow event restarts the thread.
     fn watch_event_time(&mut self) {
-        if self.engine.has_thread() || self.keeps_thread {
+        if self.driver.has_thread() || self.keeps_thread {
             return;
         }
-        if self.engine.lock().is_ok_and(|engine| engine.has_slow_event()) {
+        if self.driver.lock().is_ok_and(|driver| driver.has_slow_event()) {
             warn(format_args!(
                 "consumer '{}' had no call for over 2s during an event, so another program may repeat it; from now on, a thread \
                  reports that this one is alive",
                 self.name
             ));
             self.keeps_thread = true;
-            self.engine.start_thread();
+            self.driver.start_thread();
         } else {
             // A reconnect can switch between TCP and shared memory. This starts or ends the thread that only shared memory needs.
-            self.engine.leave_to_event_loop();
+            self.driver.leave_to_event_loop();
         }
     }
 
@@ -184,25 +185,25 @@ impl Consumer {
 
     fn take_next(&mut self, timeout: Duration, is_last_done: bool) -> Result<Option<StoredEvent<'_>>, Error> {
         self.watch_event_time();
-        let mut engine = self.engine.lock()?;
+        let mut driver = self.driver.lock()?;
         if is_last_done {
             // Each offset is below `u64::MAX`, so all returned events are done.
-            engine.finish_returned(u64::MAX);
+            driver.engine_mut().finish_returned(u64::MAX);
         }
-        let found = engine.call(timeout, |engine, deadline| engine.next(&mut self.readers, deadline))?;
+        let found = driver.call(timeout, |driver, deadline| driver.next(&mut self.readers, deadline))?;
         Ok(found.and_then(|found| self.readers.take_event(found)))
     }
 
     /// The returned events are done. The last one is only if it is before this offset; otherwise it comes again.
     pub(crate) fn finish_before(&mut self, offset: u64) {
-        if let Ok(mut engine) = self.engine.lock() {
-            engine.finish_returned(offset);
+        if let Ok(mut driver) = self.driver.lock() {
+            driver.engine_mut().finish_returned(offset);
         }
     }
 
     /// The offset of the next event that this program reads. `None`: it has no partitions.
     pub(crate) fn position(&self) -> Option<u64> {
-        self.engine.lock().ok()?.next_read().map(|position| position.0)
+        self.driver.lock().ok()?.engine().partitions.next_read().map(|position| position.0)
     }
 
     /// The last committed event, as the node that it reads has reported it.
@@ -215,7 +216,7 @@ impl Consumer {
     /// # Errors
     /// The consumer has ended, as for [`next`](Self::next), or there is no leader in time.
     pub fn flush(&mut self) -> Result<(), Error> {
-        self.engine.lock()?.flush()
+        self.driver.lock()?.flush()
     }
 
     /// Whether the connection for its events uses [shared memory](crate::Cluster::with_spin). False: it uses TCP, or there is
@@ -230,19 +231,13 @@ impl Consumer {
     pub fn waker(&self) -> Waker {
         self.waker.clone()
     }
-
-    /// Ends the time after the start in which crashes are counted, as if the program had run for long.
-    #[cfg(test)]
-    pub(super) fn end_counting(&mut self) {
-        self.engine.lock().unwrap().end_counting();
-    }
 }
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        self.engine.end_thread();
-        if let Ok(mut engine) = self.engine.lock() {
-            engine.close(std::thread::panicking());
+        self.driver.end_thread();
+        if let Ok(mut driver) = self.driver.lock() {
+            driver.close(std::thread::panicking());
         }
     }
 }

@@ -7,6 +7,7 @@
 
 use super::Consumer;
 use super::background::Handle;
+use super::driver::Driver;
 use super::engine::Engine;
 use super::leader_queue::LeaderQueue;
 use super::outputs::dead_letter_topic;
@@ -243,20 +244,20 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
     }
     let worker =
         Worker::new(name, filter.text(), is_shared, start.is_some(), &*cluster.system).with_table(table);
-    let leader = LeaderQueue::new(cluster, &expected, worker)?;
+    let unstored_start = must_store_start.then_some(Offset(position.offset));
+    let leader = LeaderQueue::new(cluster, &expected, Engine::new(worker, unstored_start, state))?;
     list[FRONT].links().watch_other(leader.links())?;
 
     let waker = leader.waker();
     let mut readers = Readers::new(list);
-    let unstored_start = must_store_start.then_some(Offset(position.offset));
-    let mut engine = Engine::new(leader, unstored_start, state);
+    let mut driver = Driver::new(leader);
     let standby =
-        engine.wait_until_open(&mut readers, &mut admin, || Standby::add(position.cluster_id, name));
+        driver.wait_until_open(&mut readers, &mut admin, || Standby::add(position.cluster_id, name));
     // After an error, dropping the consumer stores what was opened.
     let mut consumer = Consumer {
         name: name.to_owned(),
         waker,
-        engine: Handle::new(engine),
+        driver: Handle::new(driver),
         readers,
         standby: None,
         keeps_thread: false,
@@ -265,7 +266,7 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
     consumer.standby = standby?;
     // Another program may have opened the name first.
     consumer.is_new &= is_shared || consumer.position() == Some(position.offset);
-    consumer.engine.start_thread();
+    consumer.driver.start_thread();
     Ok(consumer)
 }
 

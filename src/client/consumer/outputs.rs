@@ -38,7 +38,7 @@ pub struct Outputs {
     writer: Arc<str>,
     /// The offset of the event that the handler processes.
     event: Offset,
-    /// How often the event was tried before.
+    /// The event's failed attempts.
     attempts: u32,
     /// The number of the attempt within its program.
     number: u64,
@@ -389,7 +389,7 @@ impl Outputs {
 
     /// The position and the attempts that remain if the cluster refuses them.
     pub(super) const fn before(&self) -> Progress {
-        Progress { position: self.event, attempts: self.attempts }
+        Progress { attempts: self.attempts, ..Progress::of(self.event) }
     }
 
     /// Whether these are the outputs of this event, in the attempt with this number.

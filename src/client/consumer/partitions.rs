@@ -10,13 +10,13 @@
 //! With a single reader, a partition that is far behind would hold up all others. So [`Partitions::plan`] gives such partitions to a
 //! second reader until they have caught up. This file only keeps the numbers; `readers.rs` moves the subscriptions.
 //!
-//! A set of partitions is a `u64` with one bit for each partition. *Inherited* attempts are the count that an earlier program has stored. A
-//! *mark* is a count that is stored in advance, so that the next program notices a crash (`retry_policy.rs`).
+//! A set of partitions is a `u64` with one bit for each partition. A partition's *backlog* is the events that the log had at its opening.
+//! Only those can have crashed an earlier program.
 
-use super::retry_policy::MARKS_MAX;
+use super::retry_policy::Attempts;
 use crate::base::ids::Offset;
 use crate::entry::partitions_in;
-use crate::protocol::client::ConsumerOpened;
+use crate::protocol::client::{ConsumerOpened, Suspects};
 
 /// The reader of most partitions.
 pub(super) const FRONT: usize = 0;
@@ -33,20 +33,39 @@ pub(super) enum State {
     Leaving,
 }
 
-/// How far a partition is, in the form that the cluster stores.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
+/// How far a partition is, as a request reports it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Progress {
     /// The first event that isn't done.
     pub position: Offset,
-    /// How often that event was started.
+    /// The failed attempts at that event.
     pub attempts: u32,
+    pub is_outage: bool,
+    pub suspects: Suspects,
 }
 
-/// The events that may have killed an earlier program: those up to `last_offset` that start before `until_ns`.
-#[derive(Clone, Copy, Default)]
-pub(super) struct CrashWindow {
-    pub until_ns: u64,
-    pub last_offset: Offset,
+impl Default for Progress {
+    fn default() -> Self {
+        Self::of(Offset::ZERO)
+    }
+}
+
+impl Progress {
+    pub const fn of(position: Offset) -> Self {
+        Self { position, attempts: 0, is_outage: false, suspects: Suspects::None }
+    }
+
+    /// The leader's view after an opening.
+    pub const fn at_opening(opened: &ConsumerOpened) -> Self {
+        let ConsumerOpened { position, attempts, is_outage, .. } = *opened;
+        Self { position, attempts, is_outage, suspects: Suspects::Backlog }
+    }
+
+    /// Whether it needs a request after `last`. The end of the backlog doesn't, because the next position reports it soon enough.
+    pub fn differs_from(self, last: Self) -> bool {
+        let has_event = |progress: Self| progress.suspects == Suspects::Event;
+        has_event(self) != has_event(last) || Self { suspects: last.suspects, ..self } != last
+    }
 }
 
 /// When the failed event of a partition comes again. The earliest time sorts first.
@@ -70,21 +89,20 @@ struct Partition {
     position: Offset,
     /// The last event that the program has got. It can have all from `position` to this one at once.
     last_started: Offset,
-    /// How often the next event was started and not finished.
+    /// The failed attempts at the event `attempted`. If that event is erased, they don't count for the next one.
     attempts: u32,
-    /// The position and attempts of the last request.
+    attempted: Offset,
+    /// The last request.
     requested: Progress,
     /// The number of events that were returned since the last request.
     returned: usize,
-    /// False until `resume` has reported the current count of attempts, or an event is done.
+    /// False: the attempts are those of another program, or the pause after them was cancelled.
     is_resumed: bool,
     failure: Option<Failure>,
-    /// The stored count of attempts at the opening. It decides how crashes are counted.
-    inherited: u32,
-    /// The inherited attempts count until this time, and up to this event.
-    crash_window: CrashWindow,
-    /// The position of the inherited attempts, until an event begins.
-    attempted: Option<Offset>,
+    /// The crashes of earlier programs, until their event is found.
+    crashes: u32,
+    /// The last event of the backlog.
+    backlog_end: Offset,
 }
 
 /// Each set has a bit for each partition.
@@ -96,8 +114,8 @@ pub(super) struct Partitions {
     running: u64,
     /// The partitions with a failure. No reader serves them.
     failed: u64,
-    /// The partitions for whose first mark the program has waited.
-    marked: u64,
+    /// The partitions whose events get the attempts of an outage.
+    outage: u64,
     /// The partitions of each reader.
     read_by: [u64; 2],
     /// The next event of each reader.
@@ -116,7 +134,7 @@ impl Partitions {
             states: [u64::MAX, 0, 0, 0],
             running: 0,
             failed: 0,
-            marked: 0,
+            outage: 0,
             read_by: [0; 2],
             read_at: [Offset::ZERO; 2],
             needs_plan: true,
@@ -165,51 +183,35 @@ impl Partitions {
         self.read_by[reader]
     }
 
-    pub fn attempts(&self, partition: usize) -> u32 {
-        self.list[partition].attempts
+    pub fn attempts(&self, partition: usize, event: Offset) -> Attempts {
+        let Partition { attempts, attempted, .. } = self.list[partition];
+        Attempts {
+            count: if event == attempted { attempts } else { 0 },
+            is_outage: self.outage & 1 << partition != 0,
+        }
     }
 
     pub fn failure(&self, partition: usize) -> Option<Failure> {
         self.list[partition].failure
     }
 
-    /// The attempts of earlier programs, if this event may have killed them.
-    pub fn inherited(&self, partition: usize, offset: Offset, now_ns: u64) -> Option<u32> {
-        let Partition { inherited, crash_window, .. } = self.list[partition];
-        (now_ns < crash_window.until_ns && offset <= crash_window.last_offset).then_some(inherited)
+    /// The crashes of earlier programs, if this event is in the backlog.
+    pub fn crashes(&self, partition: usize, event: Offset) -> Option<u32> {
+        let Partition { crashes, backlog_end, .. } = self.list[partition];
+        (event <= backlog_end).then_some(crashes)
     }
 
-    /// Returns the attempts. Those of earlier programs don't count for an event that was written later.
-    pub fn forget_old_attempts(&mut self, partition: usize) -> u32 {
-        let is_waiting = (self.running | self.failed) & 1 << partition == 0;
-        if is_waiting && self.position(partition) > self.list[partition].crash_window.last_offset {
-            self.list[partition].attempts = 0;
-        }
-        self.list[partition].attempts
+    /// The event that has caused the crashes is given up.
+    pub fn forget_crashes(&mut self, partition: usize) {
+        self.list[partition].crashes = 0;
     }
 
-    /// The next event is at this offset or later. If the attempted event was erased, its attempts must not count for the next event.
-    /// Don't call this for a mark, which belongs to no single event.
-    pub fn forget_erased_attempts(&mut self, partition: usize, next: Offset) {
-        if self.list[partition].attempted.take_if(|attempted| *attempted < next).is_some() {
-            self.list[partition].attempts = 0;
-        }
+    pub const fn begin_outage(&mut self, set: u64) {
+        self.outage |= set;
     }
 
-    pub const fn is_marked(&self, partition: usize) -> bool {
-        self.marked & 1 << partition != 0
-    }
-
-    /// Records that these partitions have a mark. True: for at least one partition, it is the first mark since its opening.
-    pub const fn note_marked(&mut self, set: u64) -> bool {
-        let is_new = set & !self.marked != 0;
-        self.marked |= set;
-        is_new
-    }
-
-    #[cfg(test)]
-    pub fn end_counting(&mut self) {
-        self.list.iter_mut().for_each(|partition| partition.crash_window.until_ns = 0);
+    pub const fn end_outage(&mut self) {
+        self.outage = 0;
     }
 
     /// Those of `set` that are in the state `from` get the state `to`. To open one, use [`open`](Self::open).
@@ -232,38 +234,29 @@ impl Partitions {
     }
 
     /// Takes the leader's answer to an opening. The partition continues at `position`.
-    pub fn open(
-        &mut self,
-        partition: usize,
-        opened: &ConsumerOpened,
-        position: Offset,
-        crash_window: CrashWindow,
-    ) {
+    pub fn open(&mut self, partition: usize, opened: &ConsumerOpened, position: Offset, backlog_end: Offset) {
         assert_ne!(self.all_in(State::Opening) & 1 << partition, 0, "only requested partitions are opened");
         self.change(1 << partition, State::Opening, State::Open);
-        let attempts = opened.attempts;
-        let requested = Progress { position: opened.position, attempts };
         self.list[partition] = Partition {
             position,
-            attempts,
-            requested,
-            inherited: attempts,
-            crash_window,
-            attempted: Some(opened.position),
+            attempts: opened.attempts,
+            attempted: opened.position,
+            requested: Progress::at_opening(opened),
+            crashes: opened.crashes,
+            backlog_end,
             ..Partition::default()
         };
         self.needs_plan = true;
-        self.marked &= !(1 << partition);
+        self.outage |= u64::from(opened.is_outage) << partition;
     }
 
-    /// The position and attempts of the last request.
     pub fn requested(&self, partition: usize) -> Progress {
         self.list[partition].requested
     }
 
-    /// The position is requested with these attempts. Returns how many more events are done with that.
-    pub fn note_request(&mut self, partition: usize, attempts: u32) -> usize {
-        self.list[partition].requested = Progress { position: self.position(partition), attempts };
+    /// Returns how many more events are done with this request.
+    pub fn note_request(&mut self, partition: usize, progress: Progress) -> usize {
+        self.list[partition].requested = progress;
         let done = std::mem::take(&mut self.list[partition].returned);
         self.returned -= done;
         done
@@ -276,7 +269,6 @@ impl Partitions {
             self.list[partition].position = offset;
         }
         self.list[partition].last_started = offset;
-        self.list[partition].attempted = None;
         self.running |= 1 << partition;
     }
 
@@ -291,31 +283,29 @@ impl Partitions {
         self.returned += 1;
     }
 
-    pub fn set_attempts(&mut self, partition: usize, attempts: u32) {
-        self.list[partition].attempts = attempts;
+    pub fn count_failure(&mut self, partition: usize, event: Offset) {
+        self.list[partition].attempts = self.attempts(partition, event).count.saturating_add(1);
+        self.list[partition].attempted = event;
     }
 
-    /// Returns true only once for stored attempts: they may come from a program that has crashed.
+    /// Returns true only once after an opening, and after [`take_back`](Self::take_back).
     pub fn resume(&mut self, partition: usize) -> bool {
         !std::mem::replace(&mut self.list[partition].is_resumed, true)
     }
 
-    /// The last attempt doesn't count, and needs no pause.
-    pub fn take_back(&mut self, partition: usize, before: u32) {
+    /// The partition's last failure doesn't count, and its pause ends.
+    pub fn take_back(&mut self, partition: usize) {
         let state = &mut self.list[partition];
-        state.attempts = before;
-        state.is_resumed = false;
-        state.failure = state.failure.map(|_| Failure { before, retry_ns: 0 });
+        if let Some(failure) = &mut state.failure {
+            state.attempts = failure.before;
+            state.is_resumed = false;
+            failure.retry_ns = 0;
+        }
     }
 
     pub fn finish_event(&mut self, partition: usize, offset: Offset) {
         self.set_failure(partition, None);
-        let state = &mut self.list[partition];
-        state.position = offset.next();
-        state.attempts = 0;
-        state.is_resumed = true;
-        // A count above the highest mark belonged to this event alone, so later events don't inherit it.
-        state.inherited = if state.inherited > MARKS_MAX { 0 } else { state.inherited };
+        self.list[partition].position = offset.next();
     }
 
     /// All events that the program has are done, except `repeated`.

@@ -20,7 +20,7 @@ use crate::client::wait::sealed::Wait;
 use crate::entry::{Passing, partition_of};
 
 /// The next event of a partition.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Found {
     pub partition: usize,
     pub offset: Offset,

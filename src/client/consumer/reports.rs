@@ -47,13 +47,8 @@ impl Reports {
         }
     }
 
-    /// After a rejected event, the partition doesn't count as failing.
-    pub fn on_dead_letter(&mut self, consumer: &str, found: Found, error: &str, is_rejected: bool) {
-        self.failing |= u64::from(!is_rejected) << found.partition;
-        warn(format_args!(
-            "consumer '{consumer}' gave up the event at offset {}; it is in '{consumer}.dead-letter': {error}",
-            found.offset
-        ));
+    pub const fn on_dead_letter(&mut self, found: Found) {
+        self.failing |= 1 << found.partition;
     }
 
     pub fn on_success(&mut self, consumer: &str, Found { partition, offset, .. }: Found) {

@@ -27,7 +27,7 @@ use crate::client::requests::queue::{Answer, Requests};
 use crate::client::subscriber::Passed;
 use crate::entry::{PARTITIONS, partition_name, partitions_in};
 use crate::protocol::client::{
-    AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, RequestErrorCode, ServerMessage,
+    AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, RequestErrorCode, ServerMessage, Suspects,
 };
 
 /// This bit is set in the id of a request that opens a partition. The low bits are the partition's number.
@@ -294,7 +294,7 @@ impl ConsumerRequests {
         self.opening &= !self.unwanted_opens();
     }
 
-    /// Adds a request for a position and its attempts, with which `done` more events are done. The outputs are written with it.
+    /// Adds a request for a position, with which `done` more events are done. The outputs are written with it.
     pub fn add(&mut self, partition: usize, to: Progress, done: usize, outputs: Option<Outputs>) {
         self.advances[partition].add(to, done, outputs, &mut self.load);
         self.storing |= 1 << partition;
@@ -408,18 +408,18 @@ impl ConsumerRequests {
             if !advances.take_back(number, &mut self.load) {
                 return Err(error);
             }
-            self.take_back_attempts(self.worker.held() & !self.opening & !(1 << partition));
+            self.clear_suspects(self.worker.held() & !self.opening & !(1 << partition));
             self.refusal = Some(error);
         }
         Ok(())
     }
 
-    /// Removes the attempts that this program has stored in advance for these open partitions. Otherwise its end would count as a crash
-    /// there, and repeated starts would turn good events into dead letters.
-    fn take_back_attempts(&mut self, partitions: u64) {
+    /// The program ends because of a refusal. If that counted as a crash, repeated starts would turn good events into dead letters.
+    fn clear_suspects(&mut self, partitions: u64) {
         for partition in partitions_in(partitions) {
-            if let Some(progress) = self.advances[partition].find_uncounted_progress() {
-                self.add(partition, progress, 0, None);
+            let last = self.advances[partition].last();
+            if last.suspects != Suspects::None {
+                self.add(partition, Progress { suspects: Suspects::None, ..last }, 0, None);
             }
         }
     }

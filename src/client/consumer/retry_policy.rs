@@ -1,16 +1,10 @@
-//! Decides when a failed event is retried, and when it becomes a *dead letter*: a copy in the topic `NAME.dead-letter`. This file only
-//! computes counts and pauses; the engine stores the counts in the cluster.
+//! Decides when a failed event is retried, and when it becomes a *dead letter*: a copy in the topic `NAME.dead-letter`.
 //!
 //! By default, an event gets 5 attempts. If one event has used all of them, a database may be down (an *outage*). Until an event succeeds,
 //! each further event is then tried for 10 minutes.
 //!
-//! The cluster stores only the count of attempts, so after a restart the count must show which limit applies. In an outage, the count
-//! therefore jumps from 4 to 7. So 5 means that the event is given up, and a higher count that its attempts continue. The count also skips
-//! 6, because the leader can subtract the attempt of a program that was replaced.
-//!
-//! A program that crashes can't count its attempt, and storing each attempt in advance is slow. So during its first events, a program
-//! stores a *mark* with its positions: the count that it found at its start, plus one. A program that finds the highest mark knows that two
-//! programs have died there. It then stores each attempt in advance, to find the event that causes the crash.
+//! An event can also crash its program. The leader counts that as a failed attempt if the program has *announced* the event, which takes a
+//! round trip. So a program announces events only after earlier programs have crashed.
 //!
 //! A failed batch doesn't show which event is bad. So [`Search`] halves the next batches until that event is alone.
 
@@ -21,23 +15,10 @@ const PAUSES: [Duration; 4] =
     [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(10)];
 /// By default, an event is given up after this many attempts.
 const USUAL_MAX: u32 = 5;
-/// In an outage, this number follows the fourth attempt.
-const OUTAGE_MIN: u32 = USUAL_MAX + 2;
-/// The pauses between 64 attempts take 10 minutes. The count is higher by two, because it skips 5 and 6.
-const OUTAGE_MAX: u32 = 64 + 2;
-
-/// The number of programs that can die at the same events before the next one goes one by one.
-pub(super) const MARKS_MAX: u32 = 2;
-
-/// How a program makes sure that an event which kills it is counted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum CrashCounting {
-    None,
-    /// Positions are stored with at least this number of attempts.
-    Mark(u32),
-    /// Each attempt is stored before it begins.
-    OneByOne,
-}
+/// The pauses between this many attempts take 10 minutes.
+const OUTAGE_MAX: u32 = 64;
+/// After this many crashes, the next program announces its first events.
+const CRASHES_MAX: u32 = 2;
 
 /// After a batch has failed, smaller ones search for the bad event.
 #[derive(Default)]
@@ -65,250 +46,130 @@ impl Search {
     }
 }
 
-/// The attempts of the event that isn't done.
-#[derive(Clone, Copy, Default, Debug)]
+/// The failed attempts at an event.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Attempts {
-    /// The number that the cluster stores.
-    count: u32,
-    /// After this many, the program gives up an event. Zero: never. `None`: the default.
-    max: Option<u32>,
-    /// An event was given up after failures, and none has succeeded since then.
-    is_outage: bool,
+    pub count: u32,
+    /// An earlier event was given up, and none has succeeded since.
+    pub is_outage: bool,
 }
 
 impl Attempts {
-    /// The same rules for another event.
-    pub const fn with_count(self, count: u32) -> Self {
-        Self { count, ..self }
-    }
-
-    pub const fn count(&self) -> u32 {
-        self.count
-    }
-
-    pub const fn set_max(&mut self, max: u32) {
-        self.max = Some(max);
-    }
-
-    pub const fn set_outage(&mut self, is_outage: bool) {
-        self.is_outage = is_outage;
-    }
-
-    /// How a program counts crashes if it has found this count at its start. A mark isn't the fault of one event, so it stays below the
-    /// limit. A batch needs at least one mark.
-    pub fn crash_counting(&self, has_batches: bool) -> CrashCounting {
-        match self.max.unwrap_or(USUAL_MAX) {
-            // Without a limit, no event is given up, so crashes need no count.
-            0 => CrashCounting::None,
-            max if self.count < (max - 1).clamp(has_batches.into(), MARKS_MAX) => {
-                CrashCounting::Mark(self.count + 1)
-            }
-            _ => CrashCounting::OneByOne,
-        }
-    }
-
-    /// Whether the count can be a mark. If not, it belongs to the event at the stored position.
-    pub fn may_be_mark(&self, has_batches: bool) -> bool {
-        self.count == 0
-            || self.with_count(self.count - 1).crash_counting(has_batches) != CrashCounting::OneByOne
-    }
-
-    const fn uses_outage_limit(&self) -> bool {
-        self.max.is_none() && (self.is_outage || self.count > USUAL_MAX)
-    }
-
-    /// The event is given up.
-    pub const fn are_exhausted(&self) -> bool {
-        match self.max {
-            Some(max) => max > 0 && self.count >= max,
-            None if self.uses_outage_limit() => self.count >= OUTAGE_MAX,
-            None => self.count >= USUAL_MAX,
-        }
-    }
-
-    /// The number after one more attempt.
-    pub const fn next(&self) -> u32 {
-        let next = self.count.saturating_add(1);
-        let is_left_out = self.uses_outage_limit() && next >= USUAL_MAX && next < OUTAGE_MIN;
-        if is_left_out { OUTAGE_MIN } else { next }
-    }
-
     /// The time between the last attempt and the next one.
-    pub fn pause(&self) -> Duration {
+    pub fn pause(self) -> Duration {
         PAUSES[(self.count.saturating_sub(1) as usize).min(PAUSES.len() - 1)]
     }
+}
 
-    /// The program continues with an event that it, or the one before it, has not finished. Returns whether the next attempt needs
-    /// a pause. Otherwise restarts would shorten the 10 minutes.
-    pub const fn resume(&mut self) -> bool {
-        let is_long = self.max.is_none() && self.count > USUAL_MAX;
-        if is_long && self.count < OUTAGE_MIN {
-            // The leader has subtracted one attempt. A second subtraction would give 5, and the event would be given up.
-            self.count = OUTAGE_MIN;
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Policy {
+    /// After this many attempts, the program gives up an event. Zero: never. `None`: the default.
+    pub max: Option<u32>,
+}
+
+impl Policy {
+    /// Whether a program announces its first events, after this many have crashed. A low limit of attempts allows fewer crashes. Batches
+    /// always get one, or they would be split after each start.
+    pub fn announces(self, crashes: u32, has_batches: bool) -> bool {
+        match self.max.unwrap_or(USUAL_MAX) {
+            0 => false,
+            max => crashes >= (max - 1).clamp(has_batches.into(), CRASHES_MAX),
         }
-        is_long
+    }
+
+    /// An event that is past the usual limit has got its attempts in an outage, or under another program's limit.
+    const fn uses_outage_limit(self, attempts: Attempts) -> bool {
+        self.max.is_none() && (attempts.is_outage || attempts.count > USUAL_MAX)
+    }
+
+    pub const fn gives_up(self, attempts: Attempts) -> bool {
+        match self.max {
+            Some(max) => max > 0 && attempts.count >= max,
+            None if self.uses_outage_limit(attempts) => attempts.count >= OUTAGE_MAX,
+            None => attempts.count >= USUAL_MAX,
+        }
+    }
+
+    /// Whether a program that continues with a failed event pauses first. Otherwise restarts would shorten the 10 minutes.
+    pub const fn pauses_before_resuming(self, attempts: Attempts) -> bool {
+        attempts.count > 0 && self.uses_outage_limit(attempts)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Attempts, OUTAGE_MAX, OUTAGE_MIN, USUAL_MAX};
+    use super::{Attempts, Duration, Policy};
 
-    const MINUTE_MS: u64 = 60_000;
+    const MINUTE: Duration = Duration::from_secs(60);
 
-    /// A database, and the programs that need it for each event, one after the other.
-    #[derive(Default)]
-    struct Model {
-        now_ms: u64,
-        outage_until_ms: u64,
-        /// What the cluster stores.
-        stored: u32,
-        /// When each dead letter was written, and since when its event has failed.
-        letters: Vec<(u64, u64)>,
-        failing_since_ms: u64,
-    }
-
-    impl Model {
-        fn during_outage(minutes: u64) -> Self {
-            Self { outage_until_ms: minutes * MINUTE_MS, ..Self::default() }
-        }
-
-        fn finish_event(&mut self) {
-            self.stored = 0;
-            self.failing_since_ms = self.now_ms;
-        }
-
-        /// A program that is killed at this time, at the latest when the outage is over.
-        fn run_until(&mut self, end_ms: u64, taken_back: u32) {
-            let started_ms = self.now_ms;
-            let mut attempts = Attempts::default().with_count(self.stored.saturating_sub(taken_back));
-            let mut needs_pause = attempts.resume();
-            while self.now_ms < self.outage_until_ms {
-                if attempts.are_exhausted() {
-                    self.letters.push((self.now_ms, self.failing_since_ms));
-                    self.finish_event();
-                    attempts.count = 0;
-                    attempts.is_outage = true;
-                    needs_pause = false;
-                }
-                let pause_ms = if needs_pause { attempts.pause().as_millis() as u64 } else { 0 };
-                if self.now_ms + pause_ms >= end_ms {
-                    self.now_ms = end_ms;
-                    return;
-                }
-                self.now_ms += pause_ms;
-                attempts.count = attempts.next();
-                self.stored = attempts.count;
-                needs_pause = true;
-                // The handler takes a while.
-                self.now_ms += 1;
-                if self.now_ms >= end_ms {
-                    return;
-                }
+    /// The times of the dead letters, if each event fails during an outage, and the program restarts in this interval.
+    fn list_dead_letters(outage: Duration, restart_interval: Duration) -> Vec<Duration> {
+        let policy = Policy::default();
+        let mut attempts = Attempts { count: 0, is_outage: false };
+        let mut letters = Vec::new();
+        let mut now = Duration::ZERO;
+        let mut restart = restart_interval;
+        let mut needs_pause = false;
+        while now < outage {
+            now += if needs_pause { attempts.pause() } else { Duration::ZERO };
+            if now >= restart {
+                now = restart;
+                restart += restart_interval;
+                needs_pause = policy.pauses_before_resuming(attempts);
+                continue;
             }
-            assert!(self.now_ms > started_ms || self.outage_until_ms <= started_ms);
+            attempts.count += 1;
+            needs_pause = !policy.gives_up(attempts);
+            if !needs_pause {
+                letters.push(now);
+                attempts = Attempts { count: 0, is_outage: true };
+            }
         }
+        letters
     }
 
     #[test]
     fn outage_costs_an_event_each_10_minutes() {
         for (minutes, letters) in [(0, 0), (1, 1), (10, 1), (20, 2), (60, 6)] {
-            let mut model = Model::during_outage(minutes);
-            model.run_until(u64::MAX, 0);
-            assert_eq!(model.letters.len(), letters, "{minutes} minutes");
+            assert_eq!(
+                list_dead_letters(minutes * MINUTE, Duration::MAX).len(),
+                letters,
+                "{minutes} minutes"
+            );
         }
     }
 
     #[test]
-    fn restart_in_an_outage_costs_at_most_one_event() {
-        let without = 3;
-        for taken_back in [0, 1] {
-            for restart_ms in (0..25 * MINUTE_MS).step_by(77) {
-                let mut model = Model::during_outage(25);
-                model.run_until(restart_ms, 0);
-                let is_long = model.stored > USUAL_MAX;
-                let before = model.letters.len();
-                model.run_until(u64::MAX, taken_back);
-                assert!(model.letters.len() <= without + 1, "{restart_ms}: {:?}", model.letters);
-                if let Some((at_ms, since_ms)) = model.letters.get(before).filter(|_| is_long) {
-                    assert!(at_ms - since_ms >= 10 * MINUTE_MS, "{restart_ms}: {:?}", model.letters);
-                }
-            }
+    fn restarts_do_not_shorten_the_10_minutes() {
+        for seconds in 11..700 {
+            let letters = list_dead_letters(60 * MINUTE, Duration::from_secs(seconds));
+            assert!(letters.len() >= 2, "{seconds}: {letters:?}");
+            assert!(
+                letters.windows(2).all(|pair| pair[1] - pair[0] >= 10 * MINUTE),
+                "{seconds}: {letters:?}"
+            );
         }
     }
 
     #[test]
-    fn frequent_restarts_do_not_shorten_the_10_minutes() {
-        for taken_back in [0, 1] {
-            for every_ms in [3_000, 11_000, 25_000, 61_000, 200_000] {
-                let mut model = Model::during_outage(60);
-                // The first event is given up, and the second one has failed for more than 16 s.
-                model.run_until(40_000, 0);
-                assert!(model.letters.len() == 1 && model.stored >= OUTAGE_MIN);
-                while model.letters.len() == 1 && model.now_ms < model.outage_until_ms {
-                    model.run_until(model.now_ms + every_ms, taken_back);
-                }
-                if let Some((at_ms, since_ms)) = model.letters.get(1) {
-                    assert!(at_ms - since_ms >= 10 * MINUTE_MS, "{every_ms}: {:?}", model.letters);
-                }
-            }
-        }
-    }
-
-    /// What the programs find if an event kills each of them, until it is given up.
-    fn crash(mut stored: u32, max: Option<u32>) -> Vec<u32> {
-        let mut found = Vec::new();
-        loop {
-            found.push(stored);
-            let mut attempts = Attempts { max, ..Attempts::default().with_count(stored) };
-            attempts.resume();
-            if attempts.are_exhausted() {
-                return found;
-            }
-            stored = attempts.next();
-        }
+    fn own_limit_holds_in_an_outage() {
+        let first_given_up = |max, is_outage| {
+            (0..1000).find(|count| Policy { max }.gives_up(Attempts { count: *count, is_outage }))
+        };
+        assert_eq!([first_given_up(None, false), first_given_up(None, true)], [Some(5), Some(64)]);
+        assert_eq!([first_given_up(Some(7), false), first_given_up(Some(7), true)], [Some(7); 2]);
+        assert_eq!(first_given_up(Some(0), false), None);
     }
 
     #[test]
-    fn event_that_kills_its_program_is_given_up() {
-        assert_eq!(crash(0, None), [0, 1, 2, 3, 4, 5]);
-        assert_eq!(crash(5, None), [5], "at once");
-        assert_eq!(crash(OUTAGE_MIN, None).last(), Some(&OUTAGE_MAX), "even if it has failed in an outage");
-        for max in [1, 5, 6, 7, 20] {
-            assert!(crash(0, Some(max)).into_iter().eq(0..=max), "{max}");
-        }
-        // A program with another maximum may have stored any number.
-        for stored in 0..100 {
-            assert!(crash(stored, None).len() <= OUTAGE_MAX as usize);
-            assert_eq!(crash(stored, Some(5)).last(), Some(&stored.max(5)));
-        }
-    }
-
-    #[test]
-    fn replaced_programs_give_up_nothing() {
-        for stored in (0..USUAL_MAX).chain(OUTAGE_MIN..OUTAGE_MAX) {
-            let mut found = stored;
-            for _ in 0..1000 {
-                let mut attempts = Attempts::default().with_count(found);
-                attempts.resume();
-                assert!(!attempts.are_exhausted(), "{stored}");
-                // The program has started the event, and the leader takes that back.
-                found = attempts.next() - 1;
-            }
-            // The program ends properly during a pause, after the leader has taken back an attempt.
-            let mut found = stored;
-            for _ in 0..1000 {
-                let mut attempts = Attempts::default().with_count(found);
-                attempts.resume();
-                assert!(!attempts.are_exhausted(), "{stored}");
-                found = attempts.count.saturating_sub(1);
-            }
-        }
-    }
-
-    #[test]
-    fn zero_attempts_mean_for_ever() {
-        let attempts = Attempts { max: Some(0), ..Attempts::default().with_count(u32::MAX) };
-        assert!(!attempts.are_exhausted() && attempts.next() == u32::MAX);
+    fn low_limit_allows_fewer_crashes() {
+        let allowed =
+            |max, has_batches| (0..9).find(|crashes| Policy { max }.announces(*crashes, has_batches));
+        let limits = [None, Some(0), Some(1), Some(2), Some(3), Some(50)];
+        assert_eq!(
+            limits.map(|max| allowed(max, false)),
+            [Some(2), None, Some(0), Some(1), Some(2), Some(2)]
+        );
+        assert_eq!(limits.map(|max| allowed(max, true)), [Some(2), None, Some(1), Some(1), Some(2), Some(2)]);
     }
 }

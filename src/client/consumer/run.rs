@@ -53,14 +53,14 @@ impl Consumer {
     /// with a warning, unless a filter is exactly its topic.
     ///
     /// If the next event fails too, perhaps a database is down. So until an event succeeds, each further one is tried for 10 minutes
-    /// before it becomes a dead letter. An outage of an hour costs at most six events, and one more for each restart of the program.
+    /// before it becomes a dead letter. An outage of an hour costs at most six events, also if the program restarts.
     /// [`with_attempts`](Self::with_attempts) replaces all these limits.
     ///
     /// An error that no attempt can avoid counts as a `Reject`: an event that is too large, too many outputs, or a key that the
     /// state can't have.
     ///
     /// An attempt also fails if the handler panics, or if the program dies at the same events again and again. After two such
-    /// deaths, the next program stores each attempt before it begins, for up to 1,000 events. That takes a round trip to the leader
+    /// crashes, the next program reports each event to the leader before it begins, for up to 1,000 events. That takes a round trip
     /// each time. If another copy has taken over, or if the cluster delays or refuses the outputs, the attempt doesn't count.
     ///
     /// In a shared consumer, an event that fails holds up only its partition. Each partition has its own 10 minutes, so an outage can
@@ -113,7 +113,7 @@ impl Consumer {
     /// The cluster refuses the last outputs, or the consumer has ended.
     #[doc(hidden)]
     pub fn end_run(&mut self) -> Result<(), Error> {
-        self.engine.lock()?.end_run()
+        self.driver.lock()?.end_run()
     }
 
     /// The thread continues after [`wait`](crate::wait) and [`arm`](crate::arm). For clients in other languages, which use these for
@@ -129,14 +129,16 @@ impl Consumer {
     #[cfg(feature = "internals")]
     #[doc(hidden)]
     pub fn turn_as_thread(&self) -> Duration {
-        self.engine.turn_as_thread()
+        self.driver.turn_as_thread()
     }
 
     /// Limits the cache of the consumer's table, so that the simulator can fill it with a few rows.
     #[cfg(feature = "internals")]
     #[doc(hidden)]
     pub fn limit_state(&self, bytes: usize) {
-        self.engine.lock().iter().for_each(|engine| engine.limit_state(bytes));
+        if let Some(state) = self.driver.lock().ok().and_then(|driver| driver.engine().state.clone()) {
+            state.limit(bytes);
+        }
     }
 
     /// After this many failed attempts, [`run`](Self::run) gives up an event, in an outage too. 0: never, so one event can stop all
@@ -144,8 +146,8 @@ impl Consumer {
     /// event. So after each start, up to 1,000 waiting events take a round trip each, unless they come in batches.
     #[must_use]
     pub fn with_attempts(self, attempts: u32) -> Self {
-        if let Ok(mut engine) = self.engine.lock() {
-            engine.limit_attempts(attempts);
+        if let Ok(mut driver) = self.driver.lock() {
+            driver.engine_mut().policy.max = Some(attempts);
         }
         self
     }

@@ -15,16 +15,16 @@ impl Client for Consumer {}
 impl Wait for Consumer {
     fn prepare_wait(&mut self) -> Duration {
         if !self.keeps_thread {
-            self.engine.leave_to_event_loop();
+            self.driver.leave_to_event_loop();
         }
-        let limit = self.engine.lock().and_then(|mut engine| engine.arm(&mut self.readers));
+        let limit = self.driver.lock().and_then(|mut driver| driver.arm(&mut self.readers));
         // The next call returns the error.
         limit.unwrap_or(Duration::ZERO)
     }
 
     fn finish_wait(&mut self) {
-        if let Ok(mut engine) = self.engine.lock() {
-            engine.finish_wait();
+        if let Ok(mut driver) = self.driver.lock() {
+            driver.finish_wait();
             self.readers.finish_wait();
         }
     }

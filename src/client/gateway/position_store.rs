@@ -18,7 +18,8 @@ use crate::client::requests::queue::{Answer, Queue, Requests};
 use crate::entry::Passing;
 use crate::protocol::archive::TopicPermissions;
 use crate::protocol::client::{
-    Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, Purpose, RequestErrorCode, ServerMessage,
+    Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, Purpose, RequestErrorCode,
+    ServerMessage, Suspects,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -164,6 +165,8 @@ impl Requests for Changes {
                         next_sequence: opened.next_sequence,
                         position: Offset(*to),
                         attempts: 0,
+                        is_outage: false,
+                        suspects: Suspects::None,
                         event_count: 0,
                         bytes: &[],
                     })

@@ -143,9 +143,13 @@ impl<R: Requests> Queue<R> {
     /// The requests, to add one. The timeout begins with the first one.
     pub(in super::super) fn for_adding(&mut self) -> &mut R {
         if self.requests.is_empty() {
-            self.state.progress_ns = self.links.active_ns();
+            self.restart_timeout();
         }
         &mut self.requests
+    }
+
+    pub(in super::super) fn restart_timeout(&mut self) {
+        self.state.progress_ns = self.links.active_ns();
     }
 
     /// Reacts to lost connections and new leaders, and sends requests.
@@ -213,7 +217,7 @@ impl<R: Requests> Queue<R> {
         }
         self.state.has_failed = true;
         // A repeated call gets a whole timeout again.
-        self.state.progress_ns = self.links.active_ns();
+        self.restart_timeout();
         Err(self.cluster.explain(self.explain_timeout(self.cluster.timeout), limit.min(self.cluster.timeout)))
     }
 

@@ -162,7 +162,7 @@ fn closing_reports_the_events_that_are_left() {
 fn dropping_ends_without_acknowledgements() {
     let cluster = FakeCluster::start(1);
     cluster.state().ack_limit = 0;
-    let mut publisher = cluster.client().with_timeout(Duration::MAX).publisher("p").unwrap();
+    let mut publisher = cluster.client().with_timeout(Duration::from_secs(2)).publisher("p").unwrap();
     publish_range(&mut publisher, 1, 3);
     drop(publisher);
 

@@ -117,7 +117,7 @@ fn wake_takes_back_the_last_failure() {
             // The waker had another reason.
             begin(&mut consumer);
             drop(consumer);
-            assert_eq!(stored(&cluster).last(), Some(&(1, 2)));
+            assert_eq!(stored(&cluster).last(), Some(&(1, 1)));
         }
     }
 }

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use super::fake::{FakeCluster, Step};
+use super::fake::FakeCluster;
 use super::subscriber::fill;
 use crate::client::{Cluster, Consumer, Error, Event, Reject, StartAt};
-use crate::protocol::client::RequestErrorCode;
+use crate::protocol::client::{RequestErrorCode, Suspects};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -28,6 +28,10 @@ fn next_offset(consumer: &mut Consumer) -> u64 {
 /// Positions and attempts, in the order in which they were stored.
 pub(super) fn stored(cluster: &FakeCluster) -> Vec<(u64, u32)> {
     cluster.state().consumer.steps.iter().map(|step| (step.position, step.attempts)).collect()
+}
+
+fn last_step(cluster: &FakeCluster) -> (u64, Suspects) {
+    cluster.state().consumer.steps.last().map(|step| (step.position, step.suspects)).unwrap()
 }
 
 #[test]
@@ -218,7 +222,6 @@ fn event_that_kills_its_reader_becomes_a_dead_letter() {
     let cluster = start(1);
     for attempt in 1..=5 {
         let mut consumer = open(&cluster).unwrap();
-        // Like a process that is killed: nothing is stored at the end.
         let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(move || {
             let _ = consumer.run(|_, _| panic!("a bad event"));
         }));
@@ -235,29 +238,28 @@ fn event_that_kills_its_reader_becomes_a_dead_letter() {
         })
         .unwrap();
     assert_eq!(stored(&cluster).last(), Some(&(2, 0)), "a clean end takes its attempt back");
-    assert_eq!(cluster.state().consumer.steps[6].outputs[0].0, "mailer.dead-letter");
+    assert_eq!(
+        cluster.state().consumer.steps.iter().find_map(|step| step.outputs.first()).unwrap().0,
+        "mailer.dead-letter"
+    );
 }
 
 #[test]
-fn events_go_one_by_one_only_after_two_deaths() {
-    // The attempts that a program finds, its limit, and whether each event waits for its own attempt.
-    for (found, max, is_slow) in
-        [(0, 5, false), (1, 5, false), (2, 5, true), (3, 5, false), (1, 2, true), (0, 1, true)]
+fn events_are_announced_only_after_two_crashes() {
+    for (crashes, max, expected) in
+        [(0, 5, 0), (1, 5, 0), (2, 5, 70), (9, 5, 70), (1, 2, 70), (0, 1, 70), (9, 0, 0)]
     {
         let cluster = start(1);
-        cluster.state().consumer.steps.push(Step { position: 1, attempts: found, outputs: Vec::new() });
+        cluster.state().consumer.crashes = crashes;
         let mut consumer = open(&cluster).unwrap().with_attempts(max);
         let waker = consumer.waker();
-        let mut waits = 0;
+        let mut announced = 0;
         let ended = consumer.run(|event, _| {
-            let (position, attempts) = *stored(&cluster).last().unwrap();
-            assert!(event.offset > 1 || attempts == found + 1, "a death here is counted");
-            waits += u32::from(position == event.offset && attempts > 0);
+            announced += u32::from(last_step(&cluster) == (event.offset, Suspects::Event));
             if event.offset == 70 { Ok(waker.wake()?) } else { Ok(()) }
         });
-        // A slow machine also stores a position once a second.
-        assert!(ended.is_ok() && if is_slow { waits == 70 } else { waits < 10 }, "{found}, {max}: {waits}");
-        assert_eq!(stored(&cluster).last(), Some(&(71, 0)), "a clean end leaves no mark");
+        assert_eq!((ended, announced), (Ok(()), expected), "{crashes} crashes, {max} attempts");
+        assert_eq!(last_step(&cluster), (71, Suspects::None));
     }
 }
 
@@ -312,7 +314,7 @@ fn rejected_event_becomes_a_dead_letter_at_once() {
 fn no_event_is_handled_twice_after_temporary_errors() {
     let cluster = start(1);
     let client = cluster.client().with_timeout(Duration::from_millis(100));
-    // With this limit, each attempt is stored before it begins.
+    // With this limit, each event is announced before it begins.
     let mut consumer = client.consumer("mailer", StartAt::Earliest, "").unwrap().with_attempts(1);
     let waker = consumer.waker();
     let mut handled = Vec::new();
@@ -409,13 +411,13 @@ fn offsets_outside_the_log_are_refused() {
 #[test]
 fn waker_ends_a_wait_for_the_leader() {
     let cluster = start(1);
-    let mut consumer = open(&cluster).unwrap();
+    let mut consumer = open(&cluster).unwrap().with_attempts(1);
     cluster.state().consumer.answer_limit = 1;
     let waker = consumer.waker();
     let mut handled = 0;
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // The start of the first event is stored, but never acknowledged.
+            // The announcement of the first event is never answered.
             while cluster.state().consumer.steps.len() < 2 {
                 std::thread::yield_now();
             }
@@ -431,19 +433,12 @@ fn waker_ends_a_wait_for_the_leader() {
 }
 
 #[test]
-fn panic_long_after_the_start_counts() {
+fn only_an_unfinished_attempt_leaves_a_suspect() {
     let cluster = start(1);
-    for is_late in [false, true] {
-        let consumer = std::panic::AssertUnwindSafe(open(&cluster).unwrap());
-        let ended = std::panic::catch_unwind(move || {
-            let mut consumer = consumer;
-            if is_late {
-                consumer.end_counting();
-            }
-            consumer.run(|_, _| panic!("a bad event"))
-        });
-        assert!(ended.is_err());
-    }
-    // The leader answers the next program with one attempt fewer, because the last one has run for long.
-    assert_eq!(stored(&cluster), [(1, 0), (1, 1), (1, 3)]);
+    drop(open(&cluster).unwrap());
+    assert_eq!(last_step(&cluster), (1, Suspects::None));
+    let mut consumer = open(&cluster).unwrap();
+    consumer.begin(TIMEOUT).unwrap().unwrap();
+    drop(consumer);
+    assert_eq!((last_step(&cluster), stored(&cluster).pop()), ((1, Suspects::Event), Some((1, 0))));
 }

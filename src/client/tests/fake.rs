@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-pub use self::consumers::Step;
 use self::consumers::StoredConsumer;
 use crate::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
@@ -424,6 +423,9 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         ClientMessage::WindowEnd { request_id, .. } => {
             let offset = Offset(state.first_offset);
             send(stream, &ServerMessage::OffsetFound { request_id: *request_id, offset });
+        }
+        ClientMessage::Topics { request_id, .. } => {
+            send(stream, &retention::list_no_topics(Offset(state.first_offset), *request_id))
         }
         ClientMessage::OpenProducer { request_id, .. } => open_producer(state, stream, *request_id),
         ClientMessage::Publish(publish) => take_publish(node, state, stream, publish),

@@ -347,7 +347,7 @@ pub static FAMILIES: &[Family] = &[
     ),
     gauge(
         "consumer_attempts",
-        "How often the same consumers have started this event without finishing it",
+        "How often the same consumers have failed at this event",
         Source::Consumers(|consumer| Some(consumer.attempts.into())),
     ),
     gauge(

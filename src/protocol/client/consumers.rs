@@ -12,7 +12,7 @@ use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::{PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX, WRITES_MAX};
 use crate::entry::{EventView, PARTITIONS, Passing, Replay};
 
-use super::super::frame::{Field, Fields, ProtocolError, wire_choice, wire_struct};
+use super::super::frame::{Field, Fields, ProtocolError, wire_choice, wire_enum, wire_struct};
 use super::{EventsError, FILTER_BYTES_MAX, Publish};
 use crate::base::bytes::ByteWriter;
 
@@ -74,8 +74,12 @@ pub struct ConsumerOpened {
     pub next_sequence: Sequence,
     /// The offset of the first event that isn't done. Zero: no position is stored yet.
     pub position: Offset,
-    /// The stored number of attempts to handle the event at `position`.
+    /// The failed attempts at the event at `position`, including one in which the last program has crashed.
     pub attempts: u32,
+    /// How many programs in a row have crashed with [suspects](Suspects), as far as this leader has seen.
+    pub crashes: u32,
+    /// As in the last [`Advance`].
+    pub is_outage: bool,
     /// The consumer skips the retries that this replaces.
     pub replay: Replay,
 }
@@ -93,6 +97,18 @@ pub struct ConsumerBinding<'a> {
     pub replays: Vec<Replay>,
 }
 
+wire_enum! {
+    /// The events that may be to blame if a consumer's program crashes before its next request.
+    Suspects {
+        /// The program has passed the events that earlier programs can have had, or it ends properly.
+        None = 0,
+        /// One of the events from the position on. The leader counts a crash. An opening implies this value.
+        Backlog = 1,
+        /// The event at the position. The leader counts a crash, and a failed attempt at that event.
+        Event = 2,
+    }
+}
+
 /// Moves a consumer's position, together with its outputs. Without outputs, repeating it changes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Advance<'a> {
@@ -105,9 +121,12 @@ pub struct Advance<'a> {
     pub next_sequence: Sequence,
     /// The offset of the first event that isn't done. A position never moves back within an epoch.
     pub position: Offset,
-    /// The number of attempts to handle the event at `position`. Zero if there are outputs.
+    /// The failed attempts at the event at `position`. Zero if there are outputs.
     pub attempts: u32,
-    /// Number of outputs: 0 to 64. The last one has the attribute `tercet.position`, with `position` in decimal digits.
+    /// An event was given up, and none has succeeded since. False if there are outputs.
+    pub is_outage: bool,
+    pub suspects: Suspects,
+    /// Number of outputs: 0 to 1,024. The last one has the attribute `tercet.position`, with `position` in decimal digits.
     pub event_count: u16,
     /// The encoded outputs, as in [`Publish`]. They come into one entry.
     pub bytes: &'a [u8],
@@ -143,7 +162,7 @@ pub struct ConsumerRow<'a> {
     pub epoch: Epoch,
     /// The offset of the first event that isn't done. Zero: no position is stored yet.
     pub position: Offset,
-    /// The stored number of attempts to handle the event at `position`.
+    /// The failed attempts at the event at `position`.
     pub attempts: u32,
     /// Time since its position was stored or it was opened, in log time.
     pub idle_ns: u64,
@@ -156,7 +175,7 @@ pub struct ConsumerDetails<'a> {
     pub epoch: Epoch,
     /// The offset of the first event that isn't done. Zero: no position is stored yet.
     pub position: Offset,
-    /// The stored number of attempts to handle the event at `position`.
+    /// The failed attempts at the event at `position`.
     pub attempts: u32,
     /// Time since its position was stored or it was opened.
     pub idle_ns: u64,
@@ -202,7 +221,17 @@ wire_choice!(Waiting {
 
 wire_struct!(Replay { first, next, earlier_first, earlier_end, earlier_next });
 
-wire_struct!(ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts, replay });
+wire_struct!(ConsumerOpened {
+    request_id,
+    producer_id,
+    epoch,
+    next_sequence,
+    position,
+    attempts,
+    crashes,
+    is_outage,
+    replay
+});
 
 wire_struct!(ConsumerBinding<'a> {
     filter: name(FILTER_BYTES_MAX), table: name(TOPIC_BYTES_MAX), takes_retries, replays: list(PARTITIONS)
@@ -224,6 +253,21 @@ wire_struct!(ConsumerDetails<'a> {
 
 impl<'a> Field<'a> for Advance<'a> {
     fn put(&self, out: &mut impl ByteWriter) {
+        self.suspects.put(out);
+        self.is_outage.put(out);
+        self.put_position_and_outputs(out);
+    }
+
+    fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
+        let suspects = Field::read(f, "suspects")?;
+        let is_outage = Field::read(f, "is_outage")?;
+        Ok(Self { suspects, is_outage, ..Self::read_position_and_outputs(f)? })
+    }
+}
+
+impl<'a> Advance<'a> {
+    /// The fields that both protocols have.
+    pub(crate) fn put_position_and_outputs(&self, out: &mut impl ByteWriter) {
         let count = usize::from(self.event_count);
         assert!(count <= WRITES_MAX, "a consumer's request has at most {WRITES_MAX} outputs");
         out.put_u64(self.request_id);
@@ -236,7 +280,7 @@ impl<'a> Field<'a> for Advance<'a> {
         out.put(self.bytes);
     }
 
-    fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
+    pub(crate) fn read_position_and_outputs(f: &mut Fields<'a>) -> Result<Self, ProtocolError> {
         Ok(Self {
             request_id: f.u64("request_id")?,
             producer_id: f.producer("producer_id")?,
@@ -244,13 +288,13 @@ impl<'a> Field<'a> for Advance<'a> {
             next_sequence: f.sequence("next_sequence")?,
             position: f.offset("position")?,
             attempts: f.u32("attempts")?,
+            is_outage: false,
+            suspects: Suspects::None,
             event_count: f.count("event_count", WRITES_MAX)? as u16,
             bytes: f.rest(),
         })
     }
-}
 
-impl<'a> Advance<'a> {
     /// The outputs, as if they were published alone.
     pub const fn outputs(&self) -> Publish<'a> {
         let Self { producer_id, epoch, event_count, bytes, .. } = *self;

@@ -26,7 +26,7 @@ mod work;
 pub use conditions::{Condition, Conditions, check_guarded};
 pub use consumers::{
     Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerBinding, ConsumerDetails, ConsumerOpened,
-    ConsumerRow, Opening, SEARCHED_BYTES_MAX, SEARCHED_MAX, Waiting,
+    ConsumerRow, Opening, SEARCHED_BYTES_MAX, SEARCHED_MAX, Suspects, Waiting,
 };
 pub use hello::{
     CLIENT_MAGIC, CLIENT_NAME_BYTES_MAX, ClientHello, ClientHelloAccept, ClientHelloReply, MemberAddress,

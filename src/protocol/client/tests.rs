@@ -9,7 +9,7 @@ use super::{
     LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MembersAnswer, NodeRole, Opening,
     PUBLISH_EVENTS_MAX, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck,
     PublishError, PublishErrorCode, Purpose, QueryOutcome, RequestErrorCode, SLOWEST_MAX, ServerMessage,
-    StatusReply, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode,
+    StatusReply, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, Suspects,
     TimeCount, TimeHistogram, TransferOutcome, Work, WorkerRow,
 };
 use crate::base::bytes::ByteWriter;
@@ -190,6 +190,8 @@ fn consumer_request() -> impl Strategy<Value = ClientMessage<'static>> {
                     next_sequence: Sequence(sequence),
                     position: Offset(position),
                     attempts,
+                    is_outage: attempts % 2 == 1,
+                    suspects: [Suspects::None, Suspects::Backlog, Suspects::Event][attempts as usize % 3],
                     event_count,
                     bytes: bytes.leak(),
                 })
@@ -278,6 +280,8 @@ fn consumer_message() -> impl Strategy<Value = ServerMessage<'static>> {
                 ServerMessage::ConsumerOpened(ConsumerOpened {
                     request_id,
                     replay: Default::default(),
+                    crashes: !attempts,
+                    is_outage: attempts % 2 == 1,
                     producer_id: ProducerId(id),
                     epoch: Epoch(epoch),
                     next_sequence: Sequence(sequence),
@@ -695,6 +699,16 @@ proptest! {
 
     #[test]
     fn requests_survive_the_previous_protocol(message in prop_oneof![client_message(), consumer_request()]) {
+        // Release 0.5 can say only whether an attempt begins.
+        let message = match message {
+            ClientMessage::Advance(advance) if advance.suspects == Suspects::Event => {
+                ClientMessage::Advance(Advance { attempts: advance.attempts / 2, is_outage: false, ..advance })
+            }
+            ClientMessage::Advance(advance) => {
+                ClientMessage::Advance(Advance { attempts: 0, is_outage: false, suspects: Suspects::None, ..advance })
+            }
+            other => other,
+        };
         let mut bytes = Vec::new();
         Protocol::Previous.encode_request(&message, GroupId(0), &mut bytes);
         let (frame, _) = split_frame(&bytes).unwrap().unwrap();

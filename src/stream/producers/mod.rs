@@ -249,11 +249,11 @@ impl Producers {
             EntryKind::Advance => {
                 let positions = entry.positions()?;
                 self.overlay.end_staging(std::iter::empty());
-                for AdvanceItem { to, skipped } in positions.items() {
+                for AdvanceItem { to, details } in positions.items() {
                     // For a publisher, `position` is its next sequence. The overlay doesn't track the positions of consumers.
                     if self.is_publisher(to.id) {
                         self.overlay.skip(to.id, Sequence(to.position.0), at, self.table.get(to.id));
-                        self.overlay.note_refused(to.id, skipped.last_refused, self.table.get(to.id));
+                        self.overlay.note_refused(to.id, details.last_refused, self.table.get(to.id));
                     }
                 }
             }

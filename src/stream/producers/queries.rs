@@ -216,7 +216,7 @@ impl Producers {
         self.table.log_state.names_max
     }
 
-    /// The committed consumers that have tried their current event more than once, those with the most attempts first.
+    /// The committed consumers that have failed at their current event more than once, those with the most attempts first.
     pub fn retrying_consumers(&self) -> impl Iterator<Item = (&str, ConsumerState)> {
         self.table.retrying().filter_map(|id| self.table.describe_consumer(id))
     }
@@ -246,6 +246,11 @@ impl Producers {
         let created =
             self.overlay.modified().map(|(id, _)| id).filter(is_new).filter_map(|id| self.describe(id));
         self.consumers_after("").chain(created.filter(|known| known.consumer.is_some()))
+    }
+
+    /// Whether the next entry can say that a consumer is in an outage.
+    pub fn stores_outages(&self) -> bool {
+        self.tail().has_sums
     }
 
     /// Whether the next entry can have a protected binding.

@@ -4,7 +4,7 @@
 //! position past events that the state never gets. A rewind would add events twice. So the leader refuses both, unless the request
 //! says that an operator wants it: `Rebind` and `Rewind`. `states.rs` protects the rows.
 
-use super::{Publishing, WaitingRequest, accepts_events};
+use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 use crate::base::clock::Clock;
@@ -209,11 +209,7 @@ impl<C: Clock> Publishing<C> {
                 encode_open_producer(context, open).expect("the name is valid")
             });
         }
-        let request = WaitingRequest::OpenProducer { request_id: reply_to.request_id, uncounted_attempts: 0 };
-        match last_index {
-            Some(index) => self.waiters.add(index, reply_to.connection, request),
-            None => cx.reply(BatcherReply::NotLeader { connection: reply_to.connection }),
-        }
+        self.reply_after_openings(reply_to, last_index, cx);
     }
 
     /// Whether this producer belongs to a consumer or a service whose retries go only to itself.

@@ -6,6 +6,7 @@
 //! `reply_to_clients` also records how long the batches
 //! took to commit, which decides how early the next batches are sealed.
 
+use super::programs::Crashes;
 use super::states::States;
 use super::{Publishing, Waiter, Waiters, WaitingRequest};
 use crate::agent::batcher::context::Context;
@@ -100,13 +101,13 @@ impl<C> Publishing<C> {
                 cx.answer(connection, &ServerMessage::Advanced { request_id, outcome });
             }
             WaitingRequest::Delete(reply) => cx.answer(connection, &reply),
-            WaitingRequest::OpenProducer { request_id, uncounted_attempts } => {
+            WaitingRequest::OpenProducer { request_id, crashes } => {
                 match self.opened.iter().find(|opened| opened.index == index) {
                     Some(opened) => cx.reply(opened_reply(
                         ReplyTo { connection, request_id },
                         opened,
                         &self.producers,
-                        uncounted_attempts,
+                        crashes,
                     )),
                     None => {
                         // Applying the entry has opened no producer.
@@ -130,15 +131,26 @@ fn opened_reply(
     ReplyTo { connection, request_id }: ReplyTo,
     opened: &Opened,
     producers: &Producers,
-    uncounted: u32,
+    crashes: Crashes,
 ) -> BatcherReply {
     let Opened { producer_id, epoch, next_sequence, consumer, .. } = *opened;
-    let Some(ConsumerState { position, attempts, replay, .. }) = consumer else {
+    let Some(ConsumerState { position, attempts, is_outage, replay, .. }) = consumer else {
         let marks = producers.marks_of(producer_id);
         let opened = ProducerOpened { request_id, producer_id, epoch, next_sequence, marks };
         return BatcherReply::Opened { connection, opened: Box::new(ServerMessage::ProducerOpened(opened)) };
     };
-    let attempts = attempts.saturating_sub(uncounted);
-    let opened = ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts, replay };
+    let attempts = attempts.saturating_add((crashes.event == Some(position)).into());
+    let crashes = crashes.count;
+    let opened = ConsumerOpened {
+        request_id,
+        producer_id,
+        epoch,
+        next_sequence,
+        position,
+        attempts,
+        crashes,
+        is_outage,
+        replay,
+    };
     BatcherReply::Opened { connection, opened: Box::new(ServerMessage::ConsumerOpened(opened)) }
 }

@@ -6,7 +6,7 @@
 //!
 //! Requests change the open batch or append an entry. A consumer's stored position changes only when that entry is committed. Until then,
 //! the reply waits, and the producers' table has the outputs' sequences as uncommitted. Requests, refusals and closed connections are also
-//! noted in `programs.rs`, which decides whether an attempt has failed.
+//! noted in `programs.rs`, which counts crashes.
 
 use super::producers::consumer_row;
 use super::{Publishing, Query, WaitingRequest, accepts_events, release};
@@ -16,8 +16,8 @@ use crate::agent::rings::commands::{AdvanceFrame, BatcherReply, ConnectionId, Pu
 use crate::base::clock::Clock;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::{
-    ConsumerPosition, EntryError, OpenProducer, PARTITIONS, ProducerRef, checked_events, consumer_of,
-    partition_name, split_partition,
+    AdvanceItem, ConsumerPosition, EntryError, OpenProducer, PARTITIONS, PositionDetails, ProducerRef,
+    checked_events, consumer_of, partition_name, split_partition,
 };
 use crate::protocol::client::{
     AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, PublishErrorCode, RequestErrorCode, ServerMessage,
@@ -32,7 +32,7 @@ impl<C: Clock> Publishing<C> {
             Some(Refusal { code, text }) => cx.refuse(reply_to, code, &text),
             None => {
                 let reset = self.producers.find(open.name).filter(|_| open.consumer > Some(Offset::ZERO));
-                reset.into_iter().for_each(|known| self.programs.forget_position(known.id));
+                reset.into_iter().for_each(|known| self.programs.note_reset(known.id));
                 self.open_producer(reply_to, open, cx);
             }
         }
@@ -114,7 +114,7 @@ impl<C: Clock> Publishing<C> {
         cx.answer(connection, &ServerMessage::Consumers { request_id, consumers });
     }
 
-    /// A connection that has sent positions of this consumer has closed.
+    /// A connection that has opened this consumer, or sent its positions, has closed.
     pub fn note_closed_consumer(&mut self, consumer: ProducerId, connection: ConnectionId, cx: &Context) {
         self.programs.note_closed(consumer, connection, cx.now_ns);
     }
@@ -162,13 +162,12 @@ impl<C: Clock> Publishing<C> {
             }
             Admit::Gap { expected } => return Some(AdvanceOutcome::SequenceGap { expected }),
             _ if frame.position == Offset::ZERO => return Some(AdvanceOutcome::BadOutputs),
-            _ => self.programs.note_request(id, epoch, connection, cx.now_ns),
+            _ => self.programs.note_request(id, connection, frame.position, frame.suspects, cx.now_ns),
         }
 
         match admit {
             _ if events.is_empty() => {
-                let AdvanceFrame { position, attempts, .. } = *frame;
-                self.add_position(reply_to, ConsumerPosition { id, epoch, position, attempts }, cx);
+                self.add_position(reply_to, frame, cx);
                 return None;
             }
             Admit::Append => return self.add_outputs(reply_to, frame, cx),
@@ -201,8 +200,17 @@ impl<C: Clock> Publishing<C> {
             && stored().is_none_or(|stored| position > stored.position)
     }
 
-    fn add_position(&mut self, reply_to: ReplyTo, to: ConsumerPosition, cx: &mut Context) {
-        self.batch.positions.add(to, cx.now_ns + cx.settings.batch.delay_max_ns);
+    fn add_position(&mut self, reply_to: ReplyTo, frame: &AdvanceFrame, cx: &mut Context) {
+        let AdvanceFrame { position, attempts, is_outage, .. } = *frame;
+        let to = ConsumerPosition {
+            id: frame.outputs.producer_id,
+            epoch: frame.outputs.epoch,
+            position,
+            attempts,
+        };
+        let is_outage = (is_outage && self.producers.stores_outages()).into();
+        let details = PositionDetails { is_outage, ..PositionDetails::default() };
+        self.batch.positions.add(AdvanceItem { to, details }, cx.now_ns + cx.settings.batch.delay_max_ns);
         let request = WaitingRequest::Advance { request_id: reply_to.request_id, first_offset: Offset::ZERO };
         self.reply_after_positions(reply_to.connection, request, cx);
     }

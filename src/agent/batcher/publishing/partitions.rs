@@ -8,6 +8,7 @@
 //! copies their start. For that reason, a deletion must leave no partitions either: a worker would copy their old positions.
 
 use super::producers::{check_name, consumer_row};
+use super::programs::Crashes;
 use super::{Publishing, WaitingRequest, accepts_events};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
@@ -85,6 +86,8 @@ impl<C: Clock> Publishing<C> {
                     next_sequence: known.next_sequence,
                     position: state.position,
                     attempts: state.attempts,
+                    crashes: 0,
+                    is_outage: state.is_outage,
                     replay: state.replay,
                 };
                 let opened = Box::new(ServerMessage::ConsumerOpened(opened));
@@ -141,10 +144,21 @@ impl<C: Clock> Publishing<C> {
                 });
             }
         }
-        let request = WaitingRequest::OpenProducer { request_id: reply_to.request_id, uncounted_attempts: 0 };
+        self.reply_after_openings(reply_to, last_index, cx);
+    }
+
+    /// Answers an operator, who needs no crashes, after the commit of the last entry. `None`: the node has lost its leadership.
+    pub(super) fn reply_after_openings(
+        &mut self,
+        reply_to: ReplyTo,
+        last_index: Option<LogIndex>,
+        cx: &mut Context,
+    ) {
+        let ReplyTo { connection, request_id } = reply_to;
+        let request = WaitingRequest::OpenProducer { request_id, crashes: Crashes::default() };
         match last_index {
-            Some(index) => self.waiters.add(index, reply_to.connection, request),
-            None => cx.reply(BatcherReply::NotLeader { connection: reply_to.connection }),
+            Some(index) => self.waiters.add(index, connection, request),
+            None => cx.reply(BatcherReply::NotLeader { connection }),
         }
     }
 

@@ -13,7 +13,9 @@ use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{ConnectionId, PublishFrame};
 use crate::base::clock::Clock;
 use crate::base::ids::{Offset, ProducerId, Sequence};
-use crate::entry::{AdvanceItem, ConsumerPosition, EventView, POSITIONS_MAX, Skipped, encode_advance};
+use crate::entry::{
+    AdvanceItem, ConsumerPosition, EventView, POSITIONS_MAX, PositionDetails, encode_advance,
+};
 
 /// The entry is sealed at this many waiters. The limit of positions isn't enough, because all duplicates of a publisher share one position.
 const WAITERS_MAX: usize = 1024;
@@ -52,20 +54,20 @@ impl OpenPositions {
         self.positions.iter().any(|item| item.to.id == id)
     }
 
-    pub(super) fn add(&mut self, to: ConsumerPosition, deadline_ns: u64) {
-        self.positions.push(to.into());
+    pub(super) fn add(&mut self, item: AdvanceItem, deadline_ns: u64) {
+        self.positions.push(item);
         self.deadline_ns.get_or_insert(deadline_ns);
     }
 
     /// Extends the publisher's earlier skip, if it has one.
-    fn add_skip(&mut self, to: ConsumerPosition, skipped: Skipped, deadline_ns: u64) {
+    fn add_skip(&mut self, to: ConsumerPosition, skipped: PositionDetails, deadline_ns: u64) {
         match self.positions.iter_mut().find(|earlier| earlier.to.id == to.id) {
             Some(earlier) => {
                 earlier.to = to;
-                earlier.skipped.sum = earlier.skipped.sum.wrapping_add(skipped.sum);
-                earlier.skipped.last_refused = earlier.skipped.last_refused.max(skipped.last_refused);
+                earlier.details.sum = earlier.details.sum.wrapping_add(skipped.sum);
+                earlier.details.last_refused = earlier.details.last_refused.max(skipped.last_refused);
             }
-            None => self.positions.push(AdvanceItem { to, skipped }),
+            None => self.positions.push(AdvanceItem { to, details: skipped }),
         }
         self.deadline_ns.get_or_insert(deadline_ns);
     }
@@ -101,7 +103,7 @@ impl<C: Clock> Publishing<C> {
         let to = ConsumerPosition { id, epoch: frame.epoch, attempts: 0, position };
         self.batch.positions.add_skip(
             to,
-            Skipped { sum, last_refused },
+            PositionDetails { sum, last_refused, is_outage: 0 },
             cx.now_ns + cx.settings.batch.delay_max_ns,
         );
     }

@@ -67,16 +67,15 @@ impl<C: Clock> Publishing<C> {
             self.note_publisher(connection, open.name);
         }
 
-        // Offset zero opens a consumer without a reset. Its last attempt may not be the event's fault, and is then not counted.
+        // Offset zero opens a consumer without a reset.
         let known = self.producers.find(open.name).filter(|_| open.consumer == Some(Offset::ZERO));
-        let uncounted = known.is_some_and(|known| !self.programs.open(known.id, cx.now_ns));
+        let crashes =
+            known.map(|known| self.programs.open(known.id, connection, cx.now_ns)).unwrap_or_default();
         let appended = self
             .append_request(cx, |context| encode_open_producer(context, open).expect("the name is valid"));
         match appended {
             Some(index) => {
-                let request =
-                    WaitingRequest::OpenProducer { request_id, uncounted_attempts: u32::from(uncounted) };
-                self.waiters.add(index, connection, request);
+                self.waiters.add(index, connection, WaitingRequest::OpenProducer { request_id, crashes })
             }
             None => cx.reply(BatcherReply::NotLeader { connection }),
         }

@@ -1,17 +1,18 @@
-//! Decides whether the end of a consumer's program counts as a failed attempt at its current event.
+//! Counts the crashes of a consumer's programs.
 //!
-//! An event can crash its program, and becomes a dead letter after too many attempts. So a program stores an attempt before it handles
-//! the event. But the event is not to blame if the program was replaced, had run for a while, or was waiting for the cluster. The leader
-//! sees that from the connections, and then reports one attempt fewer to the next program.
+//! An event can crash each program that gets it, and a program can't report its own crash. But the leader sees how the connection ends. So
+//! each request of a program names the *suspects*: the events that may be to blame if it is the last request. The next program learns at its
+//! opening how many programs have crashed, and whether one has crashed in an attempt at the event at its position.
 //!
-//! This state is only in the leader's memory, and an end that this leader has not seen doesn't count. A bad event then needs one more
-//! crash, but an outage of the cluster never makes a dead letter.
+//! No event is to blame if the program was replaced, had run for a while, or was waiting for the cluster. This state is only in the
+//! leader's memory. After an election, a bad event needs more crashes, but an outage of the cluster never makes a dead letter.
 
 use std::collections::BTreeMap;
 
 use crate::agent::rings::commands::ConnectionId;
 use crate::base::clock::NS_PER_S;
-use crate::base::ids::{Epoch, Offset, ProducerId};
+use crate::base::ids::{Offset, ProducerId};
+use crate::protocol::client::Suspects;
 
 /// Only a crash within this time after the start counts. A program begins with the event that ended the last one, so a bad event crashes it
 /// early.
@@ -19,82 +20,120 @@ const START_NS: u64 = 60 * NS_PER_S;
 /// A program sends refused outputs again within this time.
 const REFUSED_NS: u64 = 2 * NS_PER_S;
 
-/// The program that was the last one to store a consumer's position.
+/// How the earlier programs of a consumer have ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Crashes {
+    /// The programs that have crashed since one has had no suspects.
+    pub count: u32,
+    /// An attempt at this event has ended with a crash, and no program has stored that attempt yet.
+    pub event: Option<Offset>,
+}
+
+/// The last program that has opened a consumer, or stored its position.
 struct Program {
-    epoch: Epoch,
     connection: ConnectionId,
-    /// The highest position that came with outputs since the consumer was last reset. It may be uncommitted.
-    position: Offset,
-    /// When the consumer was last opened, or else when this leader got its first request.
+    /// When it has opened the consumer, or else when this leader got its first request.
     opened_ns: u64,
+    /// The suspects and the position of its last request.
+    suspects: Suspects,
+    position: Offset,
     /// The connection has closed within `START_NS` after `opened_ns`, and not just after a refusal.
-    has_died: bool,
-    /// The program's last stored attempt can count. This becomes false if a successor opens the name while `has_died` is false.
-    attempt_counts: bool,
+    has_crashed: bool,
+}
+
+impl Program {
+    const fn new(connection: ConnectionId, opened_ns: u64) -> Self {
+        Self {
+            connection,
+            opened_ns,
+            suspects: Suspects::Backlog,
+            position: Offset::ZERO,
+            has_crashed: false,
+        }
+    }
+}
+
+struct Consumer {
+    program: Program,
+    /// Without the end of `program`.
+    crashes: Crashes,
+    has_request: bool,
+    /// The highest position that came with outputs since the consumer was last reset. It may be uncommitted.
+    output_position: Offset,
 }
 
 /// The last program of each consumer. A new leader starts with none.
 #[derive(Default)]
 pub struct Programs {
-    /// The last program, by the id of its consumer.
-    all: BTreeMap<ProducerId, Program>,
+    all: BTreeMap<ProducerId, Consumer>,
     /// When outputs on each connection were last refused for now.
     refused_ns: BTreeMap<ConnectionId, u64>,
 }
 
 impl Programs {
-    /// Another program opens the name. Returns whether the attempt that was stored last counts.
-    pub fn open(&mut self, consumer: ProducerId, now_ns: u64) -> bool {
-        let Some(last) = self.all.get_mut(&consumer) else { return false };
-        // The result is stored, because the same attempt is judged again if the new program stores no position.
-        last.attempt_counts &= last.has_died;
-        last.opened_ns = now_ns;
-        last.attempt_counts
+    fn find_or_add(&mut self, id: ProducerId, connection: ConnectionId, now_ns: u64) -> &mut Consumer {
+        self.all.entry(id).or_insert_with(|| Consumer {
+            program: Program::new(connection, now_ns),
+            crashes: Crashes::default(),
+            has_request: false,
+            output_position: Offset::ZERO,
+        })
     }
 
-    /// A program stores a position. After a lost connection it continues on another one.
+    /// Another program opens the name, so the end of the last one is known.
+    pub fn open(&mut self, id: ProducerId, connection: ConnectionId, now_ns: u64) -> Crashes {
+        let Consumer { program, crashes, .. } = self.find_or_add(id, connection, now_ns);
+        let last = std::mem::replace(program, Program::new(connection, now_ns));
+        if last.suspects == Suspects::None {
+            crashes.count = 0;
+        } else if last.has_crashed {
+            crashes.count = crashes.count.saturating_add(1);
+            if last.suspects == Suspects::Event {
+                crashes.event = Some(last.position);
+            }
+        }
+        *crashes
+    }
+
+    /// The current program stores a position. After a lost connection, it continues on another one.
     pub fn note_request(
         &mut self,
-        consumer: ProducerId,
-        epoch: Epoch,
+        id: ProducerId,
         connection: ConnectionId,
+        position: Offset,
+        suspects: Suspects,
         now_ns: u64,
     ) {
-        let new = |opened_ns| Program {
-            epoch,
-            connection,
-            position: Offset::ZERO,
-            opened_ns,
-            has_died: false,
-            attempt_counts: true,
-        };
-        let program = self.all.entry(consumer).or_insert_with(|| new(now_ns));
-        if program.epoch != epoch {
-            *program = new(program.opened_ns);
-        }
+        let Consumer { program, crashes, has_request, .. } = self.find_or_add(id, connection, now_ns);
+        *has_request = true;
+        // The request's attempts include those that the program has got at its opening.
+        crashes.event = None;
         // Late requests of an old connection don't matter.
         if connection.generation >= program.connection.generation {
-            program.connection = connection;
-            program.has_died = false;
+            *program = Program { suspects, position, ..Program::new(connection, program.opened_ns) };
         }
     }
 
     /// The leader has taken outputs with this position.
-    pub fn note_position(&mut self, consumer: ProducerId, position: Offset) {
-        self.all.entry(consumer).and_modify(|program| program.position = program.position.max(position));
+    pub fn note_position(&mut self, id: ProducerId, position: Offset) {
+        self.all.entry(id).and_modify(|known| known.output_position = known.output_position.max(position));
     }
 
-    pub fn forget_position(&mut self, consumer: ProducerId) {
-        self.all.entry(consumer).and_modify(|program| program.position = Offset::ZERO);
+    pub fn note_reset(&mut self, id: ProducerId) {
+        if let Some(consumer) = self.all.get_mut(&id) {
+            consumer.output_position = Offset::ZERO;
+            consumer.program.suspects = Suspects::None;
+            consumer.crashes = Crashes::default();
+        }
     }
 
-    pub fn position_of(&self, consumer: ProducerId) -> Offset {
-        self.all.get(&consumer).map_or(Offset::ZERO, |program| program.position)
+    pub fn position_of(&self, id: ProducerId) -> Offset {
+        self.all.get(&id).map_or(Offset::ZERO, |consumer| consumer.output_position)
     }
 
     /// Whether a program has sent a position of this consumer to this leader.
-    pub fn has_request(&self, consumer: ProducerId) -> bool {
-        self.all.contains_key(&consumer)
+    pub fn has_request(&self, id: ProducerId) -> bool {
+        self.all.get(&id).is_some_and(|consumer| consumer.has_request)
     }
 
     /// The leader has refused outputs for now, so all partitions of this connection can be held up.
@@ -105,85 +144,106 @@ impl Programs {
         }
     }
 
-    pub fn note_closed(&mut self, consumer: ProducerId, connection: ConnectionId, now_ns: u64) {
+    pub fn note_closed(&mut self, id: ProducerId, connection: ConnectionId, now_ns: u64) {
         let was_waiting = self.refused_ns.get(&connection).is_some_and(|at_ns| now_ns < at_ns + REFUSED_NS);
-        if let Some(program) = self.all.get_mut(&consumer).filter(|program| program.connection == connection)
-        {
-            program.has_died = now_ns < program.opened_ns + START_NS && !was_waiting;
+        let program = self.all.get_mut(&id).map(|consumer| &mut consumer.program);
+        if let Some(program) = program.filter(|program| program.connection == connection) {
+            program.has_crashed = now_ns < program.opened_ns + START_NS && !was_waiting;
         }
     }
 
-    pub fn remove(&mut self, consumer: ProducerId) {
-        self.all.remove(&consumer);
+    pub fn remove(&mut self, id: ProducerId) {
+        self.all.remove(&id);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Programs;
-    use crate::agent::rings::commands::ConnectionId;
-    use crate::base::clock::NS_PER_S;
-    use crate::base::ids::{Epoch, ProducerId};
+    use super::{ConnectionId, Crashes, NS_PER_S, Offset, ProducerId, Programs, Suspects};
 
     const CONSUMER: ProducerId = ProducerId(7);
+    const EVENT: Offset = Offset(9);
 
-    const fn connection(slot: u32) -> ConnectionId {
-        ConnectionId { slot, generation: slot }
+    /// Each program has a connection with its number. Times are in seconds.
+    #[derive(Default)]
+    struct Leader(Programs);
+
+    const fn connection(number: u32) -> ConnectionId {
+        ConnectionId { slot: number, generation: number }
     }
 
-    /// Opens the name at these seconds. Each program stores an attempt at once.
-    fn start(programs: &mut Programs, epoch: u32, at_s: u64) -> bool {
-        let counts = programs.open(CONSUMER, at_s * NS_PER_S);
-        programs.note_request(CONSUMER, Epoch(epoch), connection(epoch), at_s * NS_PER_S);
-        counts
+    const fn crashes(count: u32, event: Option<Offset>) -> Crashes {
+        Crashes { count, event }
+    }
+
+    impl Leader {
+        fn open(&mut self, number: u32, at_s: u64) -> Crashes {
+            self.0.open(CONSUMER, connection(number), at_s * NS_PER_S)
+        }
+
+        fn advance(&mut self, number: u32, suspects: Suspects) {
+            self.0.note_request(CONSUMER, connection(number), EVENT, suspects, 0);
+        }
+
+        fn close(&mut self, number: u32, at_s: u64) {
+            self.0.note_closed(CONSUMER, connection(number), at_s * NS_PER_S);
+        }
     }
 
     #[test]
-    fn attempt_counts_if_its_program_ended_soon_after_its_start() {
-        let programs = &mut Programs::default();
-        let end = |programs: &mut Programs, number, at_s| {
-            programs.note_closed(CONSUMER, connection(number), at_s * NS_PER_S);
+    fn crashes_count_until_a_program_has_no_suspects() {
+        let mut leader = Leader::default();
+        for number in 0..3 {
+            assert_eq!(leader.open(number, 0), crashes(number, None), "also without a request");
+            leader.close(number, 1);
+        }
+        leader.open(3, 2);
+        leader.advance(3, Suspects::None);
+        leader.close(3, 3);
+        assert_eq!(leader.open(4, 4), crashes(0, None));
+    }
+
+    #[test]
+    fn only_an_early_end_is_a_crash() {
+        let mut leader = Leader::default();
+        let mut attempt = |number, at_s, end_s: Option<u64>| {
+            let found = leader.open(number, at_s);
+            leader.advance(number, Suspects::Event);
+            end_s.into_iter().for_each(|end_s| leader.close(number, end_s));
+            found
         };
-        assert!(!start(programs, 1, 0), "a new leader has seen no program end");
-        assert!(!start(programs, 2, 10), "the first one was replaced");
-        end(programs, 1, 11);
-        end(programs, 2, 69);
-        assert!(start(programs, 3, 100), "it ended after 59 s");
-        end(programs, 3, 160);
-        assert!(!start(programs, 4, 161), "it ended after 60 s");
-        // It continues on another connection.
-        programs.note_request(CONSUMER, Epoch(4), connection(40), 170 * NS_PER_S);
-        end(programs, 4, 171);
-        assert!(!start(programs, 5, 172), "it is still connected");
-        end(programs, 5, 173);
-        programs.note_request(CONSUMER, Epoch(5), connection(50), 174 * NS_PER_S);
-        assert!(!start(programs, 6, 175), "it has connected again");
+        attempt(1, 0, None);
+        assert_eq!(attempt(2, 10, Some(70)), crashes(0, None), "the first one was replaced");
+        assert_eq!(attempt(3, 100, Some(159)), crashes(0, None), "it ended after 60 s");
+        assert_eq!(attempt(4, 200, Some(201)), crashes(1, Some(EVENT)));
+        leader.advance(40, Suspects::Event);
+        leader.close(4, 202);
+        assert_eq!(leader.open(5, 203), crashes(1, None), "it has connected again");
     }
 
     #[test]
-    fn end_after_a_refusal_is_no_attempt() {
-        let programs = &mut Programs::default();
-        start(programs, 1, 0);
-        for (epoch, end_s, counts) in [(1, 11, false), (2, 22, true)] {
-            programs.note_refusal(connection(epoch), u64::from(epoch) * 10 * NS_PER_S);
-            programs.note_closed(CONSUMER, connection(epoch), end_s * NS_PER_S);
-            assert_eq!(start(programs, epoch + 1, end_s), counts);
+    fn end_after_a_refusal_is_no_crash() {
+        for (end_s, expected) in [(11, crashes(0, None)), (12, crashes(1, Some(EVENT)))] {
+            let mut leader = Leader::default();
+            leader.advance(1, Suspects::Event);
+            leader.0.note_refusal(connection(1), 10 * NS_PER_S);
+            leader.close(1, end_s);
+            assert_eq!(leader.open(2, end_s), expected);
         }
     }
 
     #[test]
-    fn programs_that_store_nothing_change_nothing() {
-        let programs = &mut Programs::default();
-        start(programs, 1, 0);
-        assert!(!programs.open(CONSUMER, 10 * NS_PER_S));
-        programs.note_closed(CONSUMER, connection(1), 11 * NS_PER_S);
-        assert!(!programs.open(CONSUMER, 12 * NS_PER_S), "the attempt of a program that was replaced");
-        start(programs, 4, 20);
-        programs.note_closed(CONSUMER, connection(4), 21 * NS_PER_S);
-        for at_s in [22, 100, 200] {
-            assert!(programs.open(CONSUMER, at_s * NS_PER_S), "the attempt of a program that has crashed");
+    fn crashed_attempt_is_reported_until_it_is_stored() {
+        let mut leader = Leader::default();
+        leader.advance(1, Suspects::Event);
+        leader.close(1, 1);
+        for number in 2..5 {
+            assert_eq!(leader.open(number, 2), crashes(1, Some(EVENT)));
         }
-        programs.remove(CONSUMER);
-        assert!(programs.all.is_empty());
+        leader.advance(4, Suspects::Backlog);
+        assert_eq!(leader.open(5, 3), crashes(1, None));
+        leader.0.note_reset(CONSUMER);
+        leader.close(5, 4);
+        assert_eq!(leader.open(6, 5), crashes(0, None));
     }
 }

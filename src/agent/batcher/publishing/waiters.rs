@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use super::programs::Crashes;
 use crate::agent::rings::commands::ConnectionId;
 use crate::base::ids::{LogIndex, Offset};
 use crate::protocol::client::{AckRun, ServerMessage};
@@ -23,8 +24,7 @@ pub enum WaitingRequest {
     /// Opens a publisher or a consumer.
     OpenProducer {
         request_id: u64,
-        /// How many of the consumer's stored attempts don't count; see `programs.rs`.
-        uncounted_attempts: u32,
+        crashes: Crashes,
     },
     /// Stores a consumer's new position.
     Advance {
@@ -110,7 +110,7 @@ mod tests {
     const CONNECTION: ConnectionId = ConnectionId { slot: 0, generation: 0 };
 
     const fn open(request_id: u64) -> WaitingRequest {
-        WaitingRequest::OpenProducer { request_id, uncounted_attempts: 0 }
+        WaitingRequest::OpenProducer { request_id, crashes: super::Crashes { count: 0, event: None } }
     }
 
     #[test]

@@ -22,7 +22,7 @@ const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
 EVENTS BEHIND  events from there to the end of the log, of all topics\n\
 TIME BEHIND    time since the first of them was written; `deleted` if some of them were deleted, of any topic\n\
 IDLE           time since the position was stored, or the consumer was opened\n\
-ATTEMPTS       how often the consumer's next event was started and not finished\n\
+ATTEMPTS       the failed attempts at the consumer's next event\n\
 WAITING        age of the oldest event of its own topics that it has not handled\n\n\
 A program that runs also passes events of other topics. One that is stopped does not, so it can be behind while nothing waits.\n\
 A shared consumer shows its worst partition, but the lowest IDLE. `show` and `reset` also take one partition, such as 'mailer*7'.";

@@ -4,7 +4,7 @@ use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::EventView;
 use crate::protocol::client::{
     Advance, AdvanceOutcome, ClientMessage, ConsumerBinding, ConsumerDetails, ConsumerOpened, Opening,
-    RequestErrorCode, ServerMessage, Waiting,
+    RequestErrorCode, ServerMessage, Suspects, Waiting,
 };
 
 const CONSUMER: ProducerId = ProducerId(12);
@@ -15,6 +15,7 @@ const NAME: &str = "mailer";
 pub struct Step {
     pub position: u64,
     pub attempts: u32,
+    pub suspects: Suspects,
     pub outputs: Vec<Output>,
 }
 
@@ -26,6 +27,8 @@ pub struct StoredConsumer {
     pub epoch: u32,
     pub is_reset: bool,
     pub steps: Vec<Step>,
+    /// Each opening reports this many.
+    pub crashes: u32,
     /// Only this many steps are answered.
     pub answer_limit: usize,
     /// Each request to open it is answered with this.
@@ -40,6 +43,7 @@ impl Default for StoredConsumer {
             epoch: 0,
             is_reset: false,
             steps: Vec::new(),
+            crashes: 0,
             answer_limit: usize::MAX,
             refuse: None,
             allows_outputs: true,
@@ -96,7 +100,12 @@ impl StoredConsumer {
         self.epoch += 1;
         self.is_reset = reset_to > Offset::ZERO;
         if self.is_reset {
-            self.steps.push(Step { position: reset_to.0, attempts: 0, outputs: Vec::new() });
+            self.steps.push(Step {
+                position: reset_to.0,
+                attempts: 0,
+                suspects: Suspects::None,
+                outputs: Vec::new(),
+            });
         }
         let last = self.steps.last();
         ServerMessage::ConsumerOpened(ConsumerOpened {
@@ -107,6 +116,8 @@ impl StoredConsumer {
             next_sequence: Sequence(self.next_sequence()),
             position: Offset(last.map_or(0, |step| step.position)),
             attempts: last.map_or(0, |step| step.attempts),
+            crashes: self.crashes,
+            is_outage: false,
         })
     }
 
@@ -151,6 +162,11 @@ impl StoredConsumer {
         };
         let outputs: Vec<_> = advance.events().map(|event| output(event.unwrap())).collect();
         assert_eq!(outputs.len(), usize::from(advance.event_count));
-        self.steps.push(Step { position: advance.position.0, attempts: advance.attempts, outputs });
+        self.steps.push(Step {
+            position: advance.position.0,
+            attempts: advance.attempts,
+            suspects: advance.suspects,
+            outputs,
+        });
     }
 }

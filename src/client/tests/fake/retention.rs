@@ -3,6 +3,7 @@
 use crate::base::ids::Offset;
 use crate::entry::{Passing, Stored};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, StoredAnswer};
+use crate::protocol::client::ServerMessage;
 
 pub(super) fn answer(log_start: Offset, question: &ArchiveQuestion<'_>) -> ArchiveAnswer {
     match *question {
@@ -17,4 +18,9 @@ pub(super) fn answer(log_start: Offset, question: &ArchiveQuestion<'_>) -> Archi
         ArchiveQuestion::Passing { .. } => ArchiveAnswer::Passing { passing: Passing::NONE },
         _ => panic!("the fake has no answer to {question:?}"),
     }
+}
+
+/// The topics of deleted events are not known.
+pub(super) const fn list_no_topics(first_offset: Offset, request_id: u64) -> ServerMessage<'static> {
+    ServerMessage::TopicRows { request_id, first_offset, next_offset: first_offset.next(), bytes: &[] }
 }

@@ -21,7 +21,7 @@ pub struct ConsumerStatus {
     /// Time since the oldest event of its own topics was written that it still has to handle. Zero: no event
     /// waits. `None`: not known.
     time_waiting: Option<Duration>,
-    /// How often the event at `position` was started and not finished.
+    /// The failed attempts at the event at `position`.
     attempts: u32,
     /// It is a shared consumer. Then each value is that of its worst partition.
     is_shared: bool,

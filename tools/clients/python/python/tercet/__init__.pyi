@@ -826,7 +826,7 @@ class ConsumerStatus:
         """
     @property
     def attempts(self) -> int:
-        """How often the event at `position` was started and not finished."""
+        """The failed attempts at the event at `position`."""
     @property
     def is_shared(self) -> bool:
         """It is a shared consumer. Then each value is that of its worst partition."""

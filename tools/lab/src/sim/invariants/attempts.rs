@@ -1,17 +1,18 @@
-//! If a program was replaced while it was connected, the event that it had started hasn't failed.
+//! If a program was replaced while it was connected, it has not crashed, and its event has not failed.
 
 use std::collections::BTreeMap;
 
 use super::{End, Invariant};
+use crate::sim::workload::FailureCounts;
 use tercet::base::ids::{Epoch, NodeId, Term};
 
 type Leader = (NodeId, Term);
 
 #[derive(Default)]
 pub(super) struct Attempts {
-    /// Who has opened each epoch of a consumer, and the attempts that its program got.
-    opened: BTreeMap<(u16, Epoch), (Leader, u32)>,
-    replaced: BTreeMap<(u16, Epoch), (Leader, u32)>,
+    /// Who has opened each epoch of a consumer, and the counts that its program got.
+    opened: BTreeMap<(u16, Epoch), (Leader, FailureCounts)>,
+    replaced: BTreeMap<(u16, Epoch), (Leader, FailureCounts)>,
 }
 
 impl Invariant for Attempts {
@@ -19,12 +20,12 @@ impl Invariant for Attempts {
         "replaced programs have not failed"
     }
 
-    fn note_attempts(&mut self, consumer: u16, epoch: Epoch, leader: Leader, attempts: u32) {
-        self.opened.insert((consumer, epoch), (leader, attempts));
+    fn note_attempts(&mut self, consumer: u16, epoch: Epoch, leader: Leader, counts: FailureCounts) {
+        self.opened.insert((consumer, epoch), (leader, counts));
     }
 
-    fn note_replaced(&mut self, consumer: u16, epoch: Epoch, leader: Leader, attempts: u32) {
-        self.replaced.insert((consumer, epoch), (leader, attempts));
+    fn note_replaced(&mut self, consumer: u16, epoch: Epoch, leader: Leader, counts: FailureCounts) {
+        self.replaced.insert((consumer, epoch), (leader, counts));
     }
 
     /// The log of the new disks may lack some epochs.
@@ -36,11 +37,11 @@ impl Invariant for Attempts {
     fn finish(&mut self, _: &End) -> Result<(), String> {
         for ((consumer, epoch), (leader, most)) in &self.replaced {
             let next = self.opened.get(&(*consumer, Epoch(epoch.0 + 1)));
-            if let Some((_, attempts)) =
-                next.filter(|(by, attempts)| by == leader && *attempts >= (*most).max(1))
-            {
+            let has_grown =
+                |next: &FailureCounts| next.attempts > most.attempts || next.crashes > most.crashes;
+            if let Some((_, counts)) = next.filter(|(by, counts)| by == leader && has_grown(counts)) {
                 return Err(format!(
-                    "{leader:?} reported {attempts} attempts of c{consumer}, but had replaced the connected program of {epoch:?}"
+                    "{leader:?} reported {counts:?} of c{consumer}, but had replaced the connected program of {epoch:?}"
                 ));
             }
         }

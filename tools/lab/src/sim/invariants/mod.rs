@@ -45,6 +45,7 @@ pub use self::tables::{FILLER, History, LIMIT_KEY, Operation, ROWS, Request, SEE
 pub use self::time::{FAR_NS, TimeHistory};
 use super::report::Violation;
 use super::workload::{Ack, Delivered, Fact, SubscriptionStart, TopicsCounted};
+use crate::sim::workload::FailureCounts;
 use tercet::agent::batcher::{BatcherLimits, Configurations, Holdings, RetentionSettings};
 use tercet::base::ids::{EntryId, Epoch, Incarnation, LogIndex, NodeId, Offset, Term};
 use tercet::entry::{Entry, Member};
@@ -202,11 +203,25 @@ trait Invariant {
         Ok(())
     }
 
-    /// This leader has opened a consumer's name, and reported this many attempts.
-    fn note_attempts(&mut self, _consumer: u16, _epoch: Epoch, _leader: (NodeId, Term), _attempts: u32) {}
+    /// This leader has opened a consumer's name, and reported these failures.
+    fn note_attempts(
+        &mut self,
+        _consumer: u16,
+        _epoch: Epoch,
+        _leader: (NodeId, Term),
+        _counts: FailureCounts,
+    ) {
+    }
 
-    /// The program of this epoch was replaced while it was connected to this leader. It had at most this many attempts.
-    fn note_replaced(&mut self, _consumer: u16, _epoch: Epoch, _leader: (NodeId, Term), _attempts: u32) {}
+    /// The program of this epoch was replaced while it was connected to this leader. It had at most these failures.
+    fn note_replaced(
+        &mut self,
+        _consumer: u16,
+        _epoch: Epoch,
+        _leader: (NodeId, Term),
+        _counts: FailureCounts,
+    ) {
+    }
 
     /// All disks were replaced. The new ones have the same committed log, and one more entry.
     fn note_restored(&mut self) {}
@@ -345,12 +360,12 @@ impl Invariants {
                 invariant.check_read_reply(*request_id, *last_offset)
             }
             Fact::Copied(newest) => invariant.check_copy(*newest),
-            Fact::ConsumerOpened { consumer, epoch, position, attempts, leader } => {
-                invariant.note_attempts(*consumer, *epoch, *leader, *attempts);
+            Fact::ConsumerOpened { consumer, epoch, position, counts, leader } => {
+                invariant.note_attempts(*consumer, *epoch, *leader, *counts);
                 invariant.check_consumer(*consumer, *epoch, *position)
             }
-            Fact::ConsumerReplaced { consumer, epoch, attempts, leader } => {
-                invariant.note_replaced(*consumer, *epoch, *leader, *attempts);
+            Fact::ConsumerReplaced { consumer, epoch, counts, leader } => {
+                invariant.note_replaced(*consumer, *epoch, *leader, *counts);
                 Ok(())
             }
             Fact::PositionStored { consumer, epoch, position } => {

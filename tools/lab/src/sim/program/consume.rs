@@ -82,6 +82,9 @@ fn note_running(machine: &Machine, events: &[Begun], is_takeover: bool) {
     for &Begun { offset, partition, .. } in events {
         let partition = if kind == Kind::Shared { partition } else { 0 };
         partitions |= 1 << partition;
+        if record.announced.get(&partition) == Some(&offset) {
+            record.fail("an announced event waits for the leader", format!("event {offset} has begun"));
+        }
         record.started.extend((kind != Kind::Consumer).then_some((partition, offset)));
         record.next.get_or_insert_default().insert(partition, offset.next());
     }

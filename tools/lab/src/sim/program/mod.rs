@@ -29,6 +29,7 @@ use super::net::{Causes, Host, SharedWorld};
 use super::node::client_address;
 use super::report::Violation;
 use super::workload::Fact;
+use crate::sim::workload::FailureCounts;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Term};
 use tercet::base::prng::Prng;
@@ -177,8 +178,10 @@ pub struct Record {
     pub alive_until_ns: u64,
     /// Retention has deleted events that it has not read.
     pub is_overtaken: bool,
-    /// Each name that it has opened: its number in facts, and the most attempts that it has had or requested.
-    opened: BTreeMap<(ProducerId, Epoch), (u16, u32)>,
+    /// Each name that it has opened: its number in facts, and the most failures that it has had or requested.
+    opened: BTreeMap<(ProducerId, Epoch), (u16, FailureCounts)>,
+    /// The event that it has announced in each partition, until the leader answers.
+    announced: BTreeMap<usize, Offset>,
     /// The names that it has opened without a position, until the cluster confirms one.
     unplaced: BTreeSet<(ProducerId, Epoch)>,
     /// Since the program's last start, another program has given one of those names its first position.

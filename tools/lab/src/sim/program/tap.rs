@@ -8,15 +8,14 @@ use super::machine::{Local, Machine};
 use super::{Kind, Record};
 use crate::sim::net::SimStream;
 use crate::sim::protocol::protocol_of;
-use crate::sim::workload::Fact;
-use crate::sim::workload::is_poison;
+use crate::sim::workload::{Fact, FailureCounts, is_poison};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Term};
 use tercet::base::net::{NetStream, Token};
 use tercet::entry::{partitions_in, split_partition};
 use tercet::protocol::client::{
     Advance, AdvanceOutcome, ClientHelloReply, ClientMessage, ConsumerOpened, Purpose, ServerMessage,
-    WORKER_SILENCE_NS,
+    Suspects, WORKER_SILENCE_NS,
 };
 use tercet::protocol::frame::{FrameHeader, Protocol, split_frame};
 
@@ -122,7 +121,16 @@ impl Tap {
                 check_advance(&mut record, &advance);
                 let Advance { request_id, position, attempts, .. } = advance;
                 let owner = (advance.producer_id, advance.epoch);
-                record.opened.entry(owner).and_modify(|(_, most)| *most = attempts.max(*most));
+                record
+                    .opened
+                    .entry(owner)
+                    .and_modify(|(_, most)| most.attempts = attempts.max(most.attempts));
+                if let Some(&(consumer, _)) =
+                    record.opened.get(&owner).filter(|_| advance.suspects == Suspects::Event)
+                {
+                    let partition = usize::from(consumer - record.number);
+                    record.announced.insert(partition, position);
+                }
                 self.sent.insert(request_id, Sent::Advance { owner, position, attempts });
             }
             ClientMessage::Work(work) => {
@@ -204,17 +212,19 @@ impl Tap {
 
     fn note_opened(
         &mut self,
-        ConsumerOpened { request_id, producer_id, epoch, position, attempts, .. }: ConsumerOpened,
+        ConsumerOpened { request_id, producer_id, epoch, position, attempts, crashes, .. }: ConsumerOpened,
     ) {
         let Some(Sent::Open { partition }) = self.sent.remove(&request_id) else { return };
         let mut record = self.machine.record.borrow_mut();
         let consumer = record.number + partition as u16;
         record.unstored.retain(|(other, _)| *other != partition);
-        record.opened.insert((producer_id, epoch), (consumer, attempts));
+        record.announced.remove(&partition);
+        let counts = FailureCounts { attempts, crashes };
+        record.opened.insert((producer_id, epoch), (consumer, counts));
         if position == Offset::ZERO {
             record.unplaced.insert((producer_id, epoch));
         }
-        record.facts.push(Fact::ConsumerOpened { consumer, epoch, position, attempts, leader: self.node });
+        record.facts.push(Fact::ConsumerOpened { consumer, epoch, position, counts, leader: self.node });
     }
 
     fn note_advanced(&mut self, request_id: u64, outcome: AdvanceOutcome) {
@@ -224,6 +234,7 @@ impl Tap {
         let epoch = owner.1;
         let stored = (owner.0, self.node.1);
         let partition = usize::from(consumer - record.number);
+        record.announced.remove(&partition);
         let is_fenced = matches!(outcome, AdvanceOutcome::Fenced { .. });
         let is_done = matches!(outcome, AdvanceOutcome::Done { .. });
         record
@@ -245,7 +256,7 @@ impl Tap {
                 record.facts.push(Fact::ConsumerReplaced {
                     consumer,
                     epoch,
-                    attempts: most,
+                    counts: most,
                     leader: self.node,
                 });
             }

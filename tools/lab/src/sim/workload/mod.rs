@@ -83,7 +83,7 @@ pub enum Fact {
         consumer: u16,
         epoch: Epoch,
         position: Offset,
-        attempts: u32,
+        counts: FailureCounts,
         leader: (NodeId, Term),
     },
     /// A program was replaced while it was connected to this leader, which had stored positions for it.
@@ -91,7 +91,7 @@ pub enum Fact {
         consumer: u16,
         epoch: Epoch,
         /// The most that it has had or requested.
-        attempts: u32,
+        counts: FailureCounts,
         leader: (NodeId, Term),
     },
     /// A consumer's position is stored.
@@ -286,6 +286,13 @@ pub fn event_hash(producer: &str, sequence: Sequence, body: &[u8]) -> u64 {
 #[must_use]
 pub fn filter_of(name: &str) -> &'static str {
     if name == "c1" { "t/" } else { "" }
+}
+
+/// What a leader or a program says about the failures of a consumer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FailureCounts {
+    pub attempts: u32,
+    pub crashes: u32,
 }
 
 /// In some runs, such an event of a publisher kills each program that gets it.

@@ -5,7 +5,7 @@ use tercet::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use tercet::entry::{EntryKind, EventParts, POSITION_ATTRIBUTE, Passing, TIMERS_PRODUCER, encode_event};
 use tercet::protocol::archive::ArchiveQuestion;
 use tercet::protocol::client::{
-    AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, RequestErrorCode, ServerMessage,
+    AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, RequestErrorCode, ServerMessage, Suspects,
 };
 use tercet::protocol::frame::Protocol;
 
@@ -180,7 +180,7 @@ fn attempt_of_a_replaced_program_does_not_count() {
     let opened = open(&mut bench, term, 0);
     assert_eq!(advance(&mut bench, term, &opened, (1, 0, 1)), done(0));
     let again = open(&mut bench, term, 0);
-    assert_eq!(again.attempts, 2, "its connection is open");
+    assert_eq!((again.attempts, again.crashes, again.is_outage), (2, 0, true), "its connection is open");
     assert_eq!(advance(&mut bench, term, &again, (1, 0, 1)), done(0));
     bench.push(BatcherRequest::ConsumerClosed { connection: CLIENT, consumer: opened.producer_id });
     assert_eq!(open(&mut bench, term, 0).attempts, 3, "it has ended");
@@ -332,6 +332,14 @@ pub fn request(
     };
     let next_sequence = Sequence(first);
     let position = Offset(position);
-    let attempts = if count > 0 { 0 } else { 3 };
-    BatcherRequest::Advance(AdvanceFrame { request_id: 2, next_sequence, position, attempts, outputs })
+    let (attempts, suspects) = if count > 0 { (0, Suspects::Backlog) } else { (2, Suspects::Event) };
+    BatcherRequest::Advance(AdvanceFrame {
+        request_id: 2,
+        next_sequence,
+        position,
+        attempts,
+        is_outage: count == 0,
+        suspects,
+        outputs,
+    })
 }

@@ -11,6 +11,7 @@ use tercet::entry::{Durability, EventParts, encode_event};
 use tercet::metrics::Counters;
 use tercet::protocol::client::{
     AckKind, AckRun, Advance, AdvanceOutcome, ClientMessage, Opening, Publish, Purpose, ServerMessage,
+    Suspects,
 };
 use tercet::protocol::frame::Protocol;
 use tercet_lab::sim::disk::SimFile;
@@ -109,6 +110,8 @@ fn end_of_a_consumer_is_not_lost_when_the_ring_is_full() {
         next_sequence: Sequence(1),
         position: Offset(1),
         attempts: 1,
+        is_outage: false,
+        suspects: Suspects::Backlog,
         event_count: 0,
         bytes: &[],
     };
@@ -204,6 +207,8 @@ fn outputs_of_consumers_count_as_published() {
             next_sequence: Sequence(1),
             position: Offset(1),
             attempts: 0,
+            is_outage: false,
+            suspects: Suspects::None,
             event_count,
             bytes: &bytes,
         };

@@ -35,6 +35,8 @@ pub(super) fn consumer_samples() -> Vec<(&'static str, ServerMessage<'static>)> 
         next_sequence: Sequence(7),
         position: Offset(1000),
         attempts: 1,
+        crashes: 2,
+        is_outage: false,
         replay: Replay { first: Offset(20), next: Offset(900), ..Replay::default() },
     };
     let binding = ConsumerBinding {

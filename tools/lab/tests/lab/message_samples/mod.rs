@@ -22,7 +22,7 @@ use tercet::protocol::client::{
     LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MemberStart,
     MembersAnswer, NodeRole, Opening, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish,
     PublishAck, PublishError, PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, StatusReply,
-    Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, TimeCount,
+    Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, Suspects, TimeCount,
     TimeHistogram, TransferOutcome, Work,
 };
 use tercet::protocol::client::{
@@ -86,6 +86,8 @@ pub fn samples() -> Vec<(String, Vec<u8>)> {
         next_sequence: Sequence(7),
         position: Offset(1001),
         attempts: 0,
+        is_outage: false,
+        suspects: Suspects::Backlog,
         event_count: 1,
         bytes: &output(),
     };

@@ -1,6 +1,6 @@
 //! Waits for the leader's first assignment, and for the first subscription.
 //!
-//! So the call that opens a consumer already reports a refusal or deleted events. Meanwhile the engine opens the assigned partitions in the
+//! So the call that opens a consumer already reports a refusal or deleted events. Meanwhile the driver opens the assigned partitions in the
 //! cluster, stores the start of new partitions, and moves the readers to the positions. The `Admin` only reads positions.
 //!
 //! If another program works, this program *stands by*. A [`Standby`] then records how far this process reads the consumer's outputs. That
@@ -9,9 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Engine;
+use super::Driver;
 use crate::client::admin::Admin;
-use crate::client::consumer::partitions::State;
 use crate::client::consumer::readers::Readers;
 use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
@@ -21,7 +20,7 @@ use crate::entry::PARTITIONS;
 /// The interval in which a worker asks whether another one has stored the start of a new consumer.
 const CREATION_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Engine {
+impl Driver {
     /// Returns when the program has its consumer. `standby` is called, and its result returned, if another program works.
     pub fn wait_until_open(
         &mut self,
@@ -30,17 +29,16 @@ impl Engine {
         standby: impl FnOnce() -> Arc<Standby>,
     ) -> Result<Option<Arc<Standby>>, Error> {
         self.wait_for_assignment()?;
-        if self.start.is_some() {
+        if self.engine().start.is_some() {
             self.wait_for_creation(admin)?;
         }
         self.wait_for_subscription(readers)?;
         // The consumer is open, so from now on a node that refuses it only counts as unreachable.
         self.leader.tolerate_refusals();
-        self.worker_mut().end_creation();
-        // `all_in` returns one bit for each partition, so zero means that no partition is open.
-        let stands_by = !self.worker().is_shared() && self.partitions.all_in(State::Open) == 0;
+        self.engine_mut().requests.worker_mut().end_creation();
+        let stands_by = !self.worker().is_shared() && self.engine().open_partitions() == 0;
         // A state in a table is read again after a takeover, so only a state in memory needs the check of `Standby`.
-        if !stands_by || self.state.is_some() {
+        if !stands_by || self.engine().state.is_some() {
             return Ok(None);
         }
         let standby = standby();
@@ -56,7 +54,7 @@ impl Engine {
             let left = self.leader.until(deadline);
             // A new leader knows only after a while that there is no other program.
             let is_decided =
-                self.partitions.all_in(State::Open) != 0 || self.worker().other().is_some() || left.is_zero();
+                self.engine().open_partitions() != 0 || self.worker().other().is_some() || left.is_zero();
             let leader = &mut self.leader;
             if !leader.is_allowed() {
                 leader.check_allowed(Duration::MAX)?;
@@ -82,7 +80,7 @@ impl Engine {
             self.leader.turn(CREATION_INTERVAL)?;
             self.follow()?;
         }
-        self.start = None;
+        self.engine_mut().start = None;
         Ok(())
     }
 
@@ -90,7 +88,7 @@ impl Engine {
         if self.worker().is_shared() {
             return Ok(admin.positions_of(name)?.len() >= PARTITIONS);
         }
-        let has_stored_start = self.partitions.all_in(State::Open) != 0 && self.leader.is_idle();
+        let has_stored_start = self.engine().open_partitions() != 0 && self.leader.is_idle();
         Ok(has_stored_start || admin.position_of(name)?.is_some())
     }
 
@@ -101,7 +99,7 @@ impl Engine {
             if let Err(error) = readers.front_mut().receive(TURN_MAX) {
                 self.explain_gap(readers, error, Duration::MAX)?;
                 // The missing events don't stop this consumer. Its first call subscribes again.
-                readers.pause(&mut self.partitions);
+                readers.pause(&mut self.engine_mut().partitions);
             }
         }
         Ok(())

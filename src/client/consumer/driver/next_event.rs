@@ -4,19 +4,18 @@
 //! positions must be stored. So one loop moves the readers, takes the leader's answers, and checks these conditions.
 //!
 //! If a reader reaches deleted events (a *gap*), the call doesn't fail at once, because an operator may have reset the consumer. The
-//! engine first confirms its positions, and asks the leader which missing events the consumer may skip (*pass*).
+//! driver first confirms its positions, and asks the leader which missing events the consumer may skip (*pass*).
 //!
 //! The *lease* is the time for which the leader's assignment of partitions is valid. The *plan* divides the partitions between the readers,
-//! which are subscriptions. While it waits, the engine also opens and leaves partitions, and stores positions in the cluster.
+//! which are subscriptions. While it waits, the driver also opens and leaves partitions, and stores positions in the cluster.
 
 use std::time::Duration;
 
-use super::{Engine, Mode, PassingQuestion};
+use super::{Driver, Mode, PassingQuestion};
 use crate::base::ids::Offset;
 use crate::client::admin::archive::Reader;
 use crate::client::admin::{Admin, Pending};
-use crate::client::consumer::leader_queue::Deadline;
-use crate::client::consumer::partitions::State;
+use crate::client::consumer::engine::Deadline;
 use crate::client::consumer::readers::{Found, Readers};
 use crate::client::error::Error;
 use crate::entry::{Passing, partitions_in};
@@ -26,7 +25,7 @@ const PASSING_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// A call with a timeout of zero doesn't wait. The program's descriptor doesn't show the answer, so it calls again after this time.
 const PASSING_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-impl Engine {
+impl Driver {
     /// `None`: the time is over, or a waker has ended the wait. `skips_pause`: a failed event comes again without its pause.
     pub(super) fn find_event(
         &mut self,
@@ -48,7 +47,7 @@ impl Engine {
                 return Ok(None);
             }
             // The answers have caused new requests, which must also be answered before the next event.
-            if self.is_draining {
+            if self.engine().is_draining() {
                 continue;
             }
             if let Some(error) = readers.take_gap() {
@@ -59,7 +58,7 @@ impl Engine {
             }
             let is_allowed = self.leader.is_allowed();
             match found {
-                Some(found) if !found.is_current(&self.partitions) => continue,
+                Some(found) if !found.is_current(&self.engine().partitions) => continue,
                 Some(found) if is_allowed => return Ok(Some(found)),
                 None if self.is_plan_due() => continue,
                 _ => {}
@@ -80,7 +79,7 @@ impl Engine {
 
     fn is_plan_due(&self) -> bool {
         // Partitions that were assigned together share one subscription.
-        self.partitions.is_plan_due() && self.leader.requests().opening() == 0
+        self.engine().partitions.is_plan_due() && self.engine().requests.opening() == 0
     }
 
     /// A newly opened partition may have been reset. So the readers pass no missing events until the leader is asked again.
@@ -96,8 +95,8 @@ impl Engine {
     pub(super) fn arrange(&mut self, readers: &mut Readers) {
         if self.is_plan_due() {
             self.forget_old_passing(readers);
-            readers.exclude_outputs(self.leader.requests());
-            readers.arrange(&mut self.partitions);
+            readers.exclude_outputs(&self.engine().requests);
+            readers.arrange(&mut self.engine_mut().partitions);
         }
     }
 
@@ -118,16 +117,16 @@ impl Engine {
         }
         self.arrange(readers);
         // Only the pause after a failure needs the clock. At `u64::MAX`, each pause is over.
-        let has_failure = self.partitions.failed() != 0;
+        let has_failure = self.engine().partitions.failed() != 0;
         let now_ns = if has_failure && !skips_pause { self.leader.now_ns() } else { u64::MAX };
-        let found = readers.search(&mut self.partitions, now_ns);
+        let found = readers.search(&mut self.engine_mut().partitions, now_ns);
         // Before a new leader gets positions, it must show that its log has the last entry that was read.
-        self.leader.requests_mut().set_passed(readers.passed());
+        self.engine_mut().requests.set_passed(readers.passed());
         let found = self.note_gap(readers, found)?;
         // If the readers' node is behind, this worker isn't free: another one may have the events.
-        if found.is_none() && self.partitions.have_read(self.worker().last_offset()) {
+        if found.is_none() && self.engine().partitions.have_read(self.worker().last_offset()) {
             let now_ns = self.leader.now_ns();
-            self.worker_mut().note_free(now_ns);
+            self.engine_mut().requests.worker_mut().note_free(now_ns);
         }
         Ok(found)
     }
@@ -155,10 +154,10 @@ impl Engine {
 
         // `None`: the program can take an event now. Otherwise events that have arrived don't end the wait, and this is its limit.
         let blocked_for = match () {
-            () if self.has_partition_changes() => Some(Duration::ZERO),
-            () if self.needs_answers() => Some(leader.until_no_progress()),
+            () if self.engine().has_partition_changes() => Some(Duration::ZERO),
+            () if self.engine().needs_answers() => Some(leader.until_no_progress()),
             // An event that the program has comes again only if the program gives it up, so it is no reason to wake it.
-            () if self.held.is_attempt() => Some(Duration::MAX),
+            () if self.engine().has_attempt() => Some(Duration::MAX),
             () if self.passing_question.is_some() => Some(PASSING_POLL_INTERVAL),
             () if readers.has_gap() || self.is_plan_due() => Some(Duration::ZERO),
             () if leader.is_allowed() => None,
@@ -167,10 +166,11 @@ impl Engine {
                 Some(Some(leader.until_not_allowed()).filter(|left| !left.is_zero()).unwrap_or(Duration::MAX))
             }
         };
-        let retry = self.partitions.next_retry();
-        let retry = retry.map(|retry| Duration::from_nanos(retry.at_ns.saturating_sub(leader.now_ns())));
-        let until_event = readers.prepare_wait(&self.partitions, blocked_for.is_none());
-        Ok(blocked_for.or(retry).unwrap_or(Duration::MAX).min(until_event).min(limit).min(self.until_due()))
+        let until = |at_ns: u64| Duration::from_nanos(at_ns.saturating_sub(leader.now_ns()));
+        let retry = self.engine().partitions.next_retry().map(|retry| until(retry.at_ns));
+        let until_event = readers.prepare_wait(&self.engine().partitions, blocked_for.is_none());
+        let until_store = self.engine().next_store_ns().map_or(Duration::MAX, until);
+        Ok(blocked_for.or(retry).unwrap_or(Duration::MAX).min(until_event).min(limit).min(until_store))
     }
 
     /// The program waits for the descriptor, for at most the returned time. Meanwhile the thread must not take what arrives.
@@ -180,7 +180,7 @@ impl Engine {
         }
         self.mode = Mode::Armed;
         let limit = self.prepare_wait(readers)?;
-        let due = self.held.due().filter(|_| !self.needs_answers());
+        let due = self.engine().batch_due().filter(|_| !self.engine().needs_answers());
         Ok(due.map_or(limit, |due| limit.min(self.leader.until(due))))
     }
 
@@ -197,14 +197,14 @@ impl Engine {
             Err(error @ Error::EventsLost { .. }) => return Err(self.leader.end(error)),
             result => return result,
         };
-        readers.note_gap(error, &mut self.partitions);
-        self.confirm_positions();
+        readers.note_gap(error, &mut self.engine_mut().partitions);
+        self.engine_mut().confirm_positions();
         Ok(T::default())
     }
 
     /// Asks the leader what the open partitions pass. `None`: `limit` is zero, and the answer has not arrived yet.
     fn ask_passing(&mut self, limit: Duration) -> Result<Option<Passing>, Error> {
-        let open = self.partitions.all_in(State::Open);
+        let open = self.engine().open_partitions();
         let timeout = self.cluster().timeout;
         let question = self.passing_question.take();
         if !limit.is_zero() {
@@ -240,7 +240,7 @@ impl Engine {
         let Error::Trimmed { first_offset, .. } = error else { return Err(error) };
         self.forget_old_passing(readers);
         let Some(passing) = self.ask_passing(limit)? else {
-            readers.note_gap(error, &mut self.partitions);
+            readers.note_gap(error, &mut self.engine_mut().partitions);
             return Ok(());
         };
         let has_changed = readers.set_passing(passing);
@@ -249,9 +249,9 @@ impl Engine {
             return Ok(());
         }
 
-        let partitions = &self.partitions;
-        let requests = self.leader.requests();
-        let open = partitions.all_in(State::Open);
+        let partitions = &self.engine().partitions;
+        let requests = &self.engine().requests;
+        let open = self.engine().open_partitions();
         let unread = || partitions_in(open).map(|partition| (partitions.first_unread(partition), partition));
         let Some((position, lowest)) = unread().min().filter(|(lowest, _)| lowest.0 < first_offset) else {
             return Ok(());
