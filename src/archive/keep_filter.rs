@@ -1,7 +1,7 @@
 //! Applies the rules to single events: which ones are kept, and which ones are erased. The archive filters the events that it reads and
-//! writes. Backups and restores use the same filter.
+//! writes. Delivery, the leader, exports and restores use the same filter.
 //!
-//! An erasure has only a hash, so it costs up to five hashes to check an event. The filter avoids them for the topics without an
+//! An erasure has only a hash, so it costs several hashes to check an event. The filter avoids them for the topics without an
 //! erasure, and for files that were checked before. It changes only its own cache of topics.
 //!
 //! An *erasure* is the record of a `tercet topic erase`. Its hash, the *selector*, stands for a whole topic, or for one key or offset in
@@ -15,7 +15,8 @@ use sha2::{Digest, Sha256};
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{
-    ArchiveRules, EventView, KEY_ATTRIBUTE, KeepRule, NEVER, Span, TopicRow, key_of_timer, target_topic,
+    ArchiveRules, AttributesView, DEAD_LETTER_SUFFIX, Erasure, EventView, KEY_ATTRIBUTE, KeepRule, NEVER,
+    RETRY_ATTRIBUTE, Span, TopicRow, key_of_timer, target_topic,
 };
 use crate::protocol::archive::ErasureHash;
 
@@ -23,7 +24,7 @@ use crate::protocol::archive::ErasureHash;
 const TOPICS_MAX: usize = 4096;
 
 /// The events of a topic that an erasure removes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Erased<'a> {
     All,
     Key(&'a [u8]),
@@ -52,6 +53,46 @@ impl Erased<'_> {
 pub fn list_selectors(topic: &str, offset: Offset, key: Option<&[u8]>) -> Vec<[u8; 16]> {
     let selections = key.map(Erased::Key).into_iter().chain([Erased::All, Erased::Offset(offset)]);
     selections.map(|erased| erased.to_selector(topic)).collect()
+}
+
+/// An erasure that would remove an event.
+#[derive(Clone, Copy)]
+pub struct Selection<'a> {
+    pub topic: &'a str,
+    pub erased: Erased<'a>,
+    /// The offset of the event, or of the event that it copies.
+    pub original: Offset,
+}
+
+/// Whether `is_chosen` accepts one of the erasures that would remove an event. An erasure also removes the copies of its events:
+///
+/// * The row of a timer has the whole delayed event. The delete of that row has the timer's name, which is often the event's key.
+/// * A dead letter names the topic and the offset of its event, and has its attributes.
+/// * A retry has the topic and the attributes of its event, and names its offset.
+pub fn any_selection(
+    topic: &str,
+    offset: Offset,
+    attributes: AttributesView<'_>,
+    mut is_chosen: impl FnMut(Selection<'_>) -> bool,
+) -> bool {
+    let retried = attributes.find_offset(RETRY_ATTRIBUTE);
+    let mut is_selected = |topic: &str, at: Offset| {
+        let original = retried.map_or(at, |retried| retried.min(at));
+        let mut is_selected_in = |topic: &str, key: Option<&[u8]>| {
+            let all = [
+                Some(Erased::All),
+                key.map(Erased::Key),
+                Some(Erased::Offset(at)),
+                retried.map(Erased::Offset),
+            ];
+            all.into_iter().flatten().any(|erased| is_chosen(Selection { topic, erased, original }))
+        };
+        is_selected_in(topic, attributes.get(KEY_ATTRIBUTE))
+            || target_topic(topic).is_some_and(|target| is_selected_in(target, key_of_timer(attributes)))
+    };
+    is_selected(topic, offset)
+        || (topic.ends_with(DEAD_LETTER_SUFFIX)
+            && attributes.list_originals().any(|(topic, at)| is_selected(topic, at.unwrap_or(offset))))
 }
 
 /// The highest values among the erasures of a topic.
@@ -149,7 +190,13 @@ impl KeepFilter {
         let bounds_of = |topic: &str| self.erased_topics.get(&crc32(topic.as_bytes())).copied();
         // A topic of timers contains delayed events of its target topic, so the erasures of the target apply too.
         let of_delayed_events = target_topic(topic).and_then(bounds_of).unwrap_or_default();
-        let erased = bounds_of(topic).unwrap_or_default().join(of_delayed_events);
+        let erased = match self.rules.newest_erasure() {
+            // A dead letter can contain an event of any topic.
+            Some(Erasure { since, before, .. }) if topic.ends_with(DEAD_LETTER_SUFFIX) => {
+                ErasureBounds { since, before }
+            }
+            _ => bounds_of(topic).unwrap_or_default().join(of_delayed_events),
+        };
         let policy = TopicPolicy { kept_from: self.rules.keeps_topic_from(topic), erased };
         self.policies.insert(topic.into(), policy);
         policy
@@ -162,24 +209,24 @@ impl KeepFilter {
         offset >= kept_from && !(erased.includes(offset, clean_index) && self.is_erased(offset, event))
     }
 
-    /// Like [`is_erased`](Self::is_erased), but needs no hashes for a topic without erasures.
+    /// Whether an erasure removes this stored event.
     pub fn hides(&mut self, offset: Offset, event: &EventView<'_>) -> bool {
         self.policy_of(event.topic).erased.includes(offset, LogIndex::ZERO) && self.is_erased(offset, event)
     }
 
-    /// The row of a timer has the whole delayed event, so it is erased with that event. The delete of that row has only the timer's
-    /// name, which is often the event's key. A retried copy of such a row is erased too.
-    pub fn is_erased(&self, offset: Offset, event: &EventView<'_>) -> bool {
-        let erases = |topic: &str, erased: Erased<'_>| {
-            self.selectors.get(&erased.to_selector(topic)).is_some_and(|before| offset < *before)
-        };
-        let erases_key = |topic: &str, key: Option<&[u8]>| {
-            erases(topic, Erased::All) || key.is_some_and(|key| erases(topic, Erased::Key(key)))
-        };
-        let erases_delayed_event = |topic: &str| erases_key(topic, key_of_timer(event.attributes));
-        erases_key(event.topic, event.attributes.get(KEY_ATTRIBUTE))
-            || erases(event.topic, Erased::Offset(offset))
-            || target_topic(event.topic).is_some_and(erases_delayed_event)
+    fn find_end(&self, Selection { topic, erased, .. }: Selection<'_>) -> Offset {
+        self.selectors.get(&erased.to_selector(topic)).copied().unwrap_or_default()
+    }
+
+    fn is_erased(&self, offset: Offset, event: &EventView<'_>) -> bool {
+        any_selection(event.topic, offset, event.attributes, |selection| offset < self.find_end(selection))
+    }
+
+    /// Whether a new dead letter or retry contains an erased event.
+    pub fn is_copy_of_erased(&self, event: &EventView<'_>) -> bool {
+        any_selection(event.topic, NEVER, event.attributes, |selection| {
+            selection.original < self.find_end(selection)
+        })
     }
 
     /// For the events of one topic, in a file that is clean up to `clean_index`.

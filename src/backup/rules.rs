@@ -17,7 +17,7 @@ use super::files::log_of;
 use super::options::RestoreOptions;
 use super::point::Point;
 use crate::archive::changes::{Place, cover_log, keep_forever};
-use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, incomplete};
+use crate::archive::{ARCHIVE_NAME, Archive, FileHeader};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, History, NEVER, Span};
 use crate::log::{Disk, DiskErrorKind};
@@ -84,10 +84,6 @@ impl<D: Disk + Clone> Input<'_, D> {
             place,
         );
         plan.can_have_erased_rows = self.has_tables && plan.has_later_erasures;
-        if plan.can_have_erased_rows && !self.options.uses_rules_at_point {
-            // The restored tables can still have erased rows. This note in the rules keeps those events from being reported as gone.
-            incomplete::add_restore_note(&mut rules, place.next_offset);
-        }
         if let Some(source) = &mut source {
             // This reads all files, and turns their damaged parts into gaps.
             find_damage(source)?;
@@ -189,9 +185,6 @@ impl<D: Disk + Clone> Input<'_, D> {
 
 /// Adapts rules to the first configuration of a restored cluster. Later indexes will belong to other entries.
 fn restart_rules(rules: &ArchiveRules, Place { index, next_offset, .. }: Place) -> ArchiveRules {
-    // An *unchecked* erasure is from release 0.4, which doesn't check whether snapshots of the tables have a copy.
-    let last_unchecked = rules.history_or_worst_case().unchecked;
-    let has_unchecked = rules.erasures.iter().any(|erasure| erasure.since <= last_unchecked);
     let mut rules = ArchiveRules { index, history: Some(rules.history_or_worst_case()), ..rules.clone() };
     for rule in &mut rules.rules {
         rule.keeping.first_offset = rule.keeping.first_offset.min(next_offset);
@@ -207,8 +200,7 @@ fn restart_rules(rules: &ArchiveRules, Place { index, next_offset, .. }: Place) 
     // The input can have later rules than the restored point. The new files are written under the rules of `index`. See `History` for the
     // meaning of these indexes.
     if let Some(History { stopped, given_up, forgotten, shortened, unchecked }) = &mut rules.history {
-        *unchecked = if has_unchecked { index } else { LogIndex::ZERO };
-        for earlier in [stopped, given_up, forgotten, shortened] {
+        for earlier in [stopped, given_up, forgotten, shortened, unchecked] {
             *earlier = index.min(*earlier);
         }
     }

@@ -44,8 +44,6 @@ pub use self::admin::archive::ArchiveState;
 pub(crate) use self::admin::backup::LogSource;
 pub use self::admin::consumers::{ConsumerStatus, WorkerStatus};
 #[cfg(feature = "cli")]
-pub(crate) use self::admin::erasures::HiddenErasures;
-#[cfg(feature = "cli")]
 pub(crate) use self::admin::latency::{Latency, STAGES, SlowEvent};
 pub use self::admin::members::{Member, MemberStep, Members, Producer};
 pub use self::admin::status::{NodeStatus, PeerStatus, StandbyProgress};

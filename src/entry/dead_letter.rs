@@ -3,12 +3,11 @@
 //! A *retry* is the copy of a letter's event that `consumer retry` publishes. It has the original topic, so permissions, rules and
 //! erasures apply to it as to its original. But only the consumer that has failed gets it.
 //!
-//! This file has the names that mark both, and finds the oldest event of which an entry may contain a copy. `log/purge.rs` needs
-//! that offset: a segment that may contain a copy of an erased event must not be recycled. This file changes no state.
+//! This file has the names that mark both, and finds the events that a letter contains.
 
+use super::advance::POSITION_ATTRIBUTE;
 use super::attributes::AttributesView;
-use super::event::EventView;
-use super::events::EventsView;
+use super::event::{EventParts, EventView, encode_event};
 use super::partition::RETRY_ATTRIBUTE;
 use super::row::{DEAD_LETTER_ATTRIBUTE, RETRY_SUFFIX};
 use crate::base::ids::Offset;
@@ -18,6 +17,10 @@ use crate::base::layout::layout;
 pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
 /// The table with this prefix and a consumer's name has a row for each dead letter that was retried.
 pub const RETRIES_PREFIX: &str = "tercet.retry.";
+/// The topic of the original event.
+pub const LETTER_TOPIC_ATTRIBUTE: &str = "tercet.topic";
+/// Marks a letter that has nothing of its event, because that was erased while the consumer had it.
+pub const BLANK_LETTER_ATTRIBUTE: &str = "tercet.erased";
 /// The offset of the original event, in decimal digits. If the original is itself a dead letter, the attribute occurs twice.
 pub const LETTER_OFFSET_ATTRIBUTE: &str = "tercet.offset";
 /// In a dead letter: why the consumer or the service has given up the event.
@@ -37,8 +40,8 @@ impl<'a> Retry<'a> {
     #[inline]
     pub fn find(producer: &'a str, attributes: AttributesView<'_>) -> Option<Self> {
         let consumer = producer.strip_suffix(RETRY_SUFFIX)?;
-        let original = str::from_utf8(attributes.get(RETRY_ATTRIBUTE)?).ok()?.parse().ok()?;
-        Some(Self { consumer, original: Offset(original) })
+        let original = attributes.find_offset(RETRY_ATTRIBUTE)?;
+        Some(Self { consumer, original })
     }
 
     /// Also finds a retry of release 0.5. Subscribers and services have always got those, but a consumer would count them twice.
@@ -105,27 +108,44 @@ impl Replay {
     }
 }
 
-/// A copy from `consumer retry` doesn't name its original event, so assume the first offset of all.
+/// A retry of release 0.5 doesn't name its original event, so assume the first offset of all.
 const UNKNOWN_ORIGINAL: Offset = Offset(1);
 
-fn list_copied_offsets<'a>(letter: &EventView<'a>) -> impl Iterator<Item = Offset> + use<'a> {
-    letter.attributes.iter().filter_map(|(name, digits)| match name {
-        LETTER_OFFSET_ATTRIBUTE => str::from_utf8(digits).ok()?.parse().ok().map(Offset),
-        DEAD_LETTER_ATTRIBUTE => Some(UNKNOWN_ORIGINAL),
-        _ => None,
-    })
+fn parse_offset(digits: &[u8]) -> Option<Offset> {
+    str::from_utf8(digits).ok()?.parse().ok().map(Offset)
 }
 
-impl EventsView<'_> {
-    /// The oldest event of which this entry may have a dead letter, or a copy from `consumer retry`.
-    pub fn find_oldest_copied(&self) -> Option<Offset> {
-        if self.producers().iter().any(|producer| producer.name.ends_with(RETRY_SUFFIX)) {
-            return Some(UNKNOWN_ORIGINAL);
-        }
-        if self.single_topic().is_some_and(|topic| !topic.ends_with(DEAD_LETTER_SUFFIX)) {
-            return None;
-        }
-        let letters = self.iter().filter(|(_, event)| event.topic.ends_with(DEAD_LETTER_SUFFIX));
-        letters.flat_map(|(_, letter)| list_copied_offsets(&letter)).min()
+impl<'a> AttributesView<'a> {
+    /// The value of an attribute that has an offset in decimal digits.
+    pub fn find_offset(self, name: &str) -> Option<Offset> {
+        self.get(name).and_then(parse_offset)
+    }
+
+    /// For a dead letter: the topic and the offset of its event. If that is a letter too, the event in it follows.
+    pub fn list_originals(self) -> impl Iterator<Item = (&'a str, Option<Offset>)> {
+        let values =
+            move |wanted| self.iter().filter(move |(name, _)| *name == wanted).map(|(_, value)| value);
+        let mut offsets = values(LETTER_OFFSET_ATTRIBUTE);
+        values(LETTER_TOPIC_ATTRIBUTE).map(move |topic| {
+            (str::from_utf8(topic).unwrap_or_default(), offsets.next().and_then(parse_offset))
+        })
+    }
+}
+
+impl EventView<'_> {
+    pub fn is_blank_letter(&self) -> bool {
+        self.topic.ends_with(DEAD_LETTER_SUFFIX) && self.attributes.get(BLANK_LETTER_ATTRIBUTE).is_some()
+    }
+
+    /// Appends this dead letter without its event, and without the error, which can quote the event.
+    pub fn encode_blank_letter(&self, out: &mut Vec<u8>) {
+        let mut attributes =
+            vec![(BLANK_LETTER_ATTRIBUTE, &[][..]), (LETTER_ERROR_ATTRIBUTE, b"the event is erased")];
+        attributes
+            .extend(self.attributes.get(POSITION_ATTRIBUTE).map(|position| (POSITION_ATTRIBUTE, position)));
+        let Self { sequence, timestamp_unix_ns, priority, topic, .. } = *self;
+        let parts =
+            EventParts { sequence, timestamp_unix_ns, priority, topic, attributes: &attributes, body: &[] };
+        encode_event(out, &parts).expect("its topic is that of a valid event");
     }
 }

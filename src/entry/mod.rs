@@ -57,15 +57,15 @@ pub use attributes::{
     Attributes, AttributesView, ID_ATTRIBUTE, INPUT_ATTRIBUTE, SUM_ATTRIBUTE, WRITES_ATTRIBUTE, check_id,
 };
 pub use batch::BatchAccumulator;
-pub use binding::{BINDINGS_SINCE, Binding};
+pub use binding::{BINDINGS_SINCE, Binding, HIDING_SINCE};
 pub use configuration::{
     ARCHIVE_SINCE, Configuration, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
     RestoreRule, SUMS_SINCE, TABLES_SINCE, WRITES_MAX_SINCE,
 };
 pub use content::{SumMark, sum_input};
 pub use dead_letter::{
-    DEAD_LETTER_SUFFIX, INCOMPLETE_LETTER, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, RETRIES_PREFIX,
-    Replay, Retry,
+    BLANK_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, INCOMPLETE_LETTER, LETTER_ERROR_ATTRIBUTE,
+    LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, RETRIES_PREFIX, Replay, Retry,
 };
 pub use error::EntryError;
 pub use event::{

@@ -3,8 +3,7 @@
 //!
 //! A trimmed file keeps its entries while it waits to be recycled. As a segment, it still has old entries after its end. Nobody knows
 //! which events these are. So an erasure deletes all waiting files, and overwrites the unused rest of each recycled segment with zeros.
-//! Segments with erased events are deleted when they are trimmed. A consumer can copy such an event into a dead letter at any later
-//! time, and `consumer retry` can copy it again. So the segments up to the last such copy are deleted too. Other files are recycled.
+//! Segments with erased events are deleted when they are trimmed. Later files are recycled.
 //!
 //! [`Purge`] only tracks the remaining work; `store/purge.rs` changes the files.
 //! Nothing of this is stored. After each start, the batcher asks for the newest erasure again.
@@ -14,7 +13,7 @@ use std::path::PathBuf;
 
 use super::layout::SegmentHeader;
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, Erasure};
+use crate::entry::Erasure;
 
 /// All erasures so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -105,17 +104,6 @@ impl Purge {
 
     pub fn has_work(&self) -> bool {
         self.finished < self.request.since
-    }
-
-    /// Excludes the segments up to `seq` from recycling if this new entry may contain a copy of an erased event.
-    pub fn note_entry(&mut self, entry: &Entry, seq: u64) {
-        if !self.is_requested() {
-            return;
-        }
-        let copied = entry.events().ok().and_then(|events| events.find_oldest_copied());
-        if copied.is_some_and(|offset| offset < self.request.before) {
-            self.unrecyclable_seq = self.unrecyclable_seq.max(seq);
-        }
     }
 
     /// A segment's file leaves the log. Returns whether it is free of erased events.

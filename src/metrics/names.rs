@@ -108,7 +108,6 @@ pub const REFUSED_ROWS: &str = "batcher_refused_rows";
 pub const TABLES_BYTES: &str = "tables_bytes";
 pub const TABLES_BYTES_MAX: &str = "tables_bytes_max";
 pub const TABLES_CONDITION: &str = "tables_condition";
-pub const TABLES_HAS_LATE_PARTS: &str = "tables_has_late_parts";
 pub const TABLES_IS_STARTING: &str = "tables_is_starting";
 pub const TABLES_OFFSET: &str = "tables_offset";
 pub const TABLES_PROBLEM: &str = "tables_problem";

@@ -1,4 +1,5 @@
 //! Operations that the commands and `tercet web` share. They return data, and print nothing.
 
+pub mod erase;
 pub mod import;
 pub mod retry;

@@ -10,7 +10,7 @@
 use super::frame::{wire_choice, wire_struct};
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::limits::{ATTRIBUTES_BYTES_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, NODES_MAX};
-use crate::entry::{LOST_SPANS_MAX, Passing, Span, Stored};
+use crate::entry::{Erasure, LOST_SPANS_MAX, Passing, Span, Stored};
 
 /// Most gaps in one report. Further gaps are merged into the last one.
 pub const GAPS_MAX: usize = 32;
@@ -50,6 +50,11 @@ wire_struct!(ArchiveReport {
 });
 
 impl ArchiveReport {
+    /// Whether neither the node's log files nor its archive have bytes of the erased events.
+    pub fn is_clean_of(&self, erasure: &Erasure) -> bool {
+        self.first_stored >= erasure.before && self.clean_index >= erasure.since
+    }
+
     /// The first event from `offset` on that the archive lacks.
     pub fn find_gap(&self, offset: Offset) -> Offset {
         let gap = self.gaps.iter().find(|gap| gap.next > offset);
@@ -113,7 +118,7 @@ pub enum ArchiveQuestion<'a> {
     Passing { consumer: &'a str, partitions: u64 },
     /// The consumers that may read a topic, with names after `after`. The reply is the message `consumers`.
     Consumers { topic: &'a str, after: &'a str },
-    /// Whether an erasure matches this event. It is for clients that get the rules without their erasures. Only the leader answers.
+    /// Whether an erasure matches this event. It is for the command of release 0.5, if it gets the rules without their erasures. Only the leader answers.
     Erased { topic: &'a str, offset: Offset, has_key: bool, key: &'a [u8] },
     /// The offset before which the archived events have this age, by the log's time. Only the leader answers.
     Aged { age_ns: u64 },

@@ -71,6 +71,8 @@ pub(super) struct LogState {
     pub(super) may_have_tables: bool,
     /// The cluster version records where the times of events go backward, and where terms begin.
     pub(super) has_history: bool,
+    /// The end of the newest erasure, or zero.
+    pub(super) erased_before: Offset,
     /// `None` before the entry that begins the tables.
     pub(super) tables: Option<TablesRow>,
 }
@@ -90,6 +92,7 @@ impl LogState {
         has_sums: false,
         may_have_tables: false,
         has_history: false,
+        erased_before: Offset::ZERO,
         tables: None,
     };
 
@@ -132,6 +135,8 @@ impl LogState {
         self.may_have_tables |= configuration.cluster_version >= TABLES_SINCE;
         self.has_history |= configuration.cluster_version >= HISTORY_SINCE;
         self.producers_max = configuration.producers_max;
+        self.erased_before =
+            configuration.archive.newest_erasure().map_or(Offset::ZERO, |erasure| erasure.before);
         // Zero is ignored: a cluster that keeps expired names never stops keeping them.
         if configuration.producers_names_max > 0 {
             self.names_max = configuration.producers_names_max;

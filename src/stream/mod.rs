@@ -24,6 +24,7 @@ mod consumer_state;
 mod cursor;
 mod groups;
 mod ids;
+mod late_parts;
 mod log_state;
 mod overlay;
 mod permissions;

@@ -22,6 +22,7 @@ use thiserror::Error;
 use super::clock_steps::ClockSteps;
 use super::consumer_state::{ConsumerState, SavedState};
 use super::ids::{IdEvent, IdPlace, IdRow, IdTable, PendingIds};
+use super::late_parts::LateParts;
 use super::log_state::LogState;
 use super::runs::{Run, Runs};
 use super::sums::SequenceSums;
@@ -255,6 +256,7 @@ pub(super) struct ProducerTable {
     pub(super) ids: IdTable,
     pub(super) clock_steps: ClockSteps,
     pub(super) term_starts: TermStarts,
+    pub(super) late_parts: LateParts,
     /// The index, the log time, the limits and the features after the last applied entry.
     pub(super) log_state: LogState,
 }
@@ -278,6 +280,7 @@ impl ProducerTable {
             ids: IdTable::default(),
             clock_steps: ClockSteps::default(),
             term_starts: TermStarts::default(),
+            late_parts: LateParts::default(),
             log_state,
         }
     }

@@ -15,6 +15,7 @@ use thiserror::Error;
 use super::clock_steps::{ClockStep, ClockSteps};
 use super::consumer_state::{ConsumerState, SavedState};
 use super::ids::{ChainHeader, IdRow, IdsEnd};
+use super::late_parts::LateParts;
 use super::log_state::{LogState, TablesRow};
 use super::overlay::Overlay;
 use super::producer_table::{Producer, ProducerTable};
@@ -220,6 +221,9 @@ impl Producers {
             self.table().clock_steps.encode(out);
             self.table().term_starts.encode(out);
         }
+        if self.table().log_state.has_sums {
+            self.table().late_parts.encode(out);
+        }
         if self.table().log_state.ids_max.is_some() {
             out.put_u8(self.table().ids.is_complete.into());
         }
@@ -270,6 +274,9 @@ impl Producers {
         if table.log_state.has_history {
             table.clock_steps = ClockSteps::parse(&mut reader)?;
             table.term_starts = TermStarts::parse(&mut reader)?;
+        }
+        if table.log_state.has_sums {
+            table.late_parts = LateParts::parse(&mut reader)?;
         }
         if table.log_state.has_ids {
             decode_ids(&mut reader, &mut table)?;

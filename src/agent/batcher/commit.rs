@@ -55,7 +55,7 @@ impl<C: Clock> Batcher<C> {
             }
             if entry.header().kind == EntryKind::Configuration {
                 self.members.commit(entry, &self.peers, &mut self.cx);
-                self.follow_archive_rules(Some(entry.header().timestamp_unix_ns));
+                self.follow_archive_rules();
             }
         }
         if entry.header().kind == EntryKind::Trim

@@ -7,6 +7,8 @@
 //! Some fields pass a result between parts. For example, `run_service.rs` sets `refusal_of_puts`, and `publishing/` then refuses rows. The
 //! methods here only read, queue messages, or stop the node.
 
+use std::sync::Arc;
+
 use super::log_tail::LogTail;
 use super::settings::{BatcherCounters, BatcherSettings};
 use crate::agent::rings::BatcherRings;
@@ -14,7 +16,7 @@ use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, LogCommand, ReplyTo};
 use crate::agent::rings::control::{Control, Fatal};
 use crate::base::ids::{NodeId, Offset, Term};
-use crate::entry::{EventView, checked_events};
+use crate::entry::{ArchiveRules, EventView, checked_events};
 use crate::metrics::Counters;
 use crate::protocol::client::{Leader, PublishErrorCode, RequestErrorCode, ServerMessage};
 use crate::protocol::peer::DiskSpace;
@@ -50,6 +52,8 @@ pub struct Context {
     pub refusal_of_puts: Option<Refusal<PublishErrorCode>>,
     /// A recent copy of the rows, while this leader's tables are full. A put that makes no row larger is still accepted.
     pub full_rows: Option<Box<Tables>>,
+    /// The rules of the newest configuration, whose erasures apply to new dead letters. They are empty before cluster version 10.
+    pub newest_rules: Arc<ArchiveRules>,
     /// The space for further segments on this node's disk, if it is known.
     pub disk_space: Option<DiskSpace>,
     pub counters: BatcherCounters,

@@ -47,12 +47,6 @@ impl<C: Clock> Batcher<C> {
         self.services[kind as usize].problem()
     }
 
-    /// The applied entry, if an erasure after it would reach all snapshots of the tables. Only the simulator asks for it.
-    /// `service/late_parts.rs` explains which parts an erasure can miss.
-    pub fn index_without_late_parts(&self) -> Option<LogIndex> {
-        self.services[Tables as usize].index_without_late_parts()
-    }
-
     /// Whether this node saves its tables at less than the pace of the events. It does so on purpose while all disks have space, to
     /// delay the events less. Only the simulator asks for this.
     pub fn has_slow_save(&self) -> bool {

@@ -139,6 +139,7 @@ impl<C: Clock> Batcher<C> {
                 service_position: Offset::ZERO,
                 refusal_of_puts: None,
                 full_rows: None,
+                newest_rules: std::sync::Arc::default(),
                 disk_space: None,
                 counters: BatcherCounters::new(counters),
                 registry: counters.clone(),

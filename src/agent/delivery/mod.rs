@@ -11,6 +11,7 @@
 //! Delivery also announces the leader, and answers requests for the commit index, the terms and the topics. It disconnects its subscribers
 //! if this node may run on a copied data directory.
 
+mod erasures;
 mod reads;
 mod start;
 mod subscription;
@@ -32,9 +33,10 @@ use crate::metrics::{Counters, names};
 use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage};
 use crate::stream::TopicFilter;
 
+use self::erasures::Erasures;
 use self::reads::{Asker, OpenRead, Reads};
-use self::start::{BAD_FILTER, ClientFormat, encode_loss};
-use self::subscription::{Subscription, Target, queue_frames};
+use self::start::{BAD_FILTER, ClientFormat, below_log_start, encode_loss};
+use self::subscription::{Source, Subscription, Target, queue_frames};
 use self::window::Window;
 
 #[derive(Clone, Copy, Debug)]
@@ -90,6 +92,8 @@ struct Reading {
     terms: Option<TermsRequest>,
     /// The subscriptions were compared with the history after this many changes.
     history_changes: u64,
+    /// What the subscriptions have from the reader is filtered by the erasures up to this index.
+    erasure: LogIndex,
 }
 
 /// A client's request for the terms of the log. Each new term gets another answer.
@@ -107,7 +111,7 @@ pub struct Delivery<N: Net> {
     first: Option<u32>,
     /// What is left of [`DeliveryLimits::turn_bytes`].
     turn_bytes: usize,
-    window: Window,
+    source: Source,
     reads: Reads,
     /// The committed history of the log, and the number of its changes that it includes.
     history: Arc<LogHistory>,
@@ -142,7 +146,7 @@ impl<N: Net> Agent for Delivery<N> {
         let is_due = self.deadline_ns.is_some_and(|at| at <= now_ns);
         let needs_turn = std::mem::take(&mut self.needs_turn);
         if work + cold + readiness.len() == 0 && commit == self.seen_commit && !is_due && !needs_turn {
-            self.window.trim_ahead();
+            self.source.window.trim_ahead();
             return 0;
         }
 
@@ -174,7 +178,7 @@ impl<N: Net> Delivery<N> {
         let greeter = ClientGreeter::new(server_info, rings.client_addresses.clone(), Credits::default());
         Self {
             clients: Clients::new(net, greeter, rings.gauge.clone()),
-            window: Window::new(limits.window_bytes_limit),
+            source: Source { window: Window::new(limits.window_bytes_limit), erasures: Erasures::default() },
             limits,
             rings,
             first: None,
@@ -207,7 +211,7 @@ impl<N: Net> Delivery<N> {
         while let Some(notice) = self.rings.from_batcher.pop() {
             work += 1;
             match notice {
-                DeliveryNotice::Committed(entry) => self.window.push(entry),
+                DeliveryNotice::Committed(entry) => self.source.window.push(entry),
                 DeliveryNotice::MayBeCopy => {
                     for subscriber in self.clients.take_all_but_control() {
                         self.close(subscriber);
@@ -242,6 +246,7 @@ impl<N: Net> Delivery<N> {
         }
         if !subscriber.is_closing {
             work += self.queue_entries(&mut subscriber, now_ns);
+            self.end_watchers_at_erasures(&mut subscriber);
         }
 
         let was_full = subscriber.connection.outbox.len_bytes() >= outbox_limit;
@@ -390,6 +395,28 @@ impl<N: Net> Delivery<N> {
         subscriptions.iter_mut().for_each(|subscription| subscription.pass_jumps(&self.history));
     }
 
+    /// The reader filters the archive's events, so its answers from before a new erasure are requested again.
+    fn apply_erasures(&mut self, subscriber: &mut Subscriber<N::Stream>) {
+        let newest = self.source.erasures.follow(&self.rings.archive_rules);
+        if std::mem::replace(&mut subscriber.state.erasure, newest) != newest {
+            for subscription in &mut subscriber.state.subscriptions {
+                subscription.drop_fetched();
+                subscription.cold = None;
+            }
+        }
+    }
+
+    /// If a watcher missed an erased delete, it would keep that row for ever.
+    fn end_watchers_at_erasures(&self, subscriber: &mut Subscriber<N::Stream>) {
+        let group = self.clients.greeter().group();
+        subscriber.state.subscriptions.retain(|subscription| {
+            let error = subscription.erased_change_end.map(|end| below_log_start(subscription.id, end));
+            error
+                .inspect(|error| subscriber.connection.outbox.push_with(|out| error.encode(group, out)))
+                .is_none()
+        });
+    }
+
     fn log_start(&self) -> Offset {
         Offset(self.rings.commit_tail.log_start_offset()).max(Offset(1))
     }
@@ -431,6 +458,7 @@ impl<N: Net> Delivery<N> {
             self.apply_jumps(subscriber);
         }
         self.queue_terms(subscriber);
+        self.apply_erasures(subscriber);
         let outbox = &mut subscriber.connection.outbox;
 
         let DeliveryLimits { outbox_bytes_limit, frame_bytes_limit, .. } = self.limits;
@@ -441,7 +469,7 @@ impl<N: Net> Delivery<N> {
             }
             let queued = queue_frames(
                 subscription,
-                &self.window,
+                &mut self.source,
                 outbox,
                 outbox_bytes_limit,
                 frame_bytes_limit,

@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 
+use super::erasures::Erasures;
 use super::window::Window;
 use crate::agent::rings::commands::Found;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
@@ -57,6 +58,8 @@ pub(super) struct Subscription {
     pub passing: Passing,
     /// The client follows the rows of a table. If it missed an erased delete, it would keep that row for ever.
     pub is_watcher: bool,
+    /// The watcher has reached an erased change, and must end. This is the offset after that entry.
+    pub erased_change_end: Option<Offset>,
     /// The client would not know that a retry is only for one consumer. It gets no whole entries.
     pub skips_retries: bool,
     /// The client gets whole entries. Otherwise it gets only the matching events.
@@ -95,6 +98,12 @@ pub(super) struct Target {
     pub now_ns: u64,
 }
 
+/// The newest entries, and the events that no subscriber gets.
+pub(super) struct Source {
+    pub window: Window,
+    pub erasures: Erasures,
+}
+
 pub(super) struct Queued {
     pub delivered: u64,
     /// The next entries must be read from the log.
@@ -111,6 +120,7 @@ impl Subscription {
             cursor,
             passing: Passing::NONE,
             is_watcher: false,
+            erased_change_end: None,
             skips_retries: false,
             gets_entries: true,
             credit_bytes,
@@ -204,16 +214,31 @@ struct Gathered {
 }
 
 impl Gathered {
-    /// Filters one entry. False if the frame is full; the entry is then not consumed.
-    fn take(&mut self, subscription: &mut Subscription, entry: &Entry, frame_limit: usize) -> bool {
-        // Decoding cannot fail: the entry was checked before it was appended.
-        if !subscription.gets_entries {
-            if !self.events.is_empty() && self.events.len() + entry.len_bytes() > frame_limit {
+    /// Filters one entry. False if the frame is full, or a watcher must end; the entry is then not consumed.
+    fn take(
+        &mut self,
+        subscription: &mut Subscription,
+        erasures: &mut Erasures,
+        entry: &Entry,
+        frame_limit: usize,
+    ) -> bool {
+        if subscription.is_watcher
+            && erasures.covers(entry)
+            && has_erased_match(subscription, erasures, entry)
+        {
+            subscription.erased_change_end = Some(entry.header().next_offset());
+            return false;
+        }
+        // Decoding cannot fail: the entry was checked before it was appended. A frame has either events or entries.
+        if !subscription.gets_entries || erasures.hides_any(entry) {
+            let is_full = !self.events.is_empty() && self.events.len() + entry.len_bytes() > frame_limit;
+            if is_full || !self.entries.is_empty() {
                 return false;
             }
-            let _ = put_matching_events(subscription, &entry.view(), &mut self.events);
+            let _ = put_matching_events(subscription, erasures, &entry.view(), &mut self.events);
         } else if subscription.cursor.wants(&entry.view()).unwrap_or(false) {
-            if !self.entries.is_empty() && self.bytes + entry.len_bytes() > frame_limit {
+            let is_full = !self.entries.is_empty() && self.bytes + entry.len_bytes() > frame_limit;
+            if is_full || !self.events.is_empty() {
                 return false;
             }
             self.bytes += entry.len_bytes();
@@ -225,9 +250,18 @@ impl Gathered {
     }
 }
 
+fn has_erased_match(subscription: &Subscription, erasures: &mut Erasures, entry: &Entry) -> bool {
+    let entry = entry.view();
+    subscription
+        .cursor
+        .matches(&entry)
+        .is_ok_and(|mut matches| matches.any(|(offset, event)| erasures.hides(offset, &event)))
+}
+
 /// Appends the events that the subscriber may read. Those next to each other, from the same producer, need only one name.
 fn put_matching_events(
     subscription: &Subscription,
+    erasures: &mut Erasures,
     entry: &EntryView<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), EntryError> {
@@ -242,7 +276,8 @@ fn put_matching_events(
     let is_withheld = |event: &EventView<'_>| {
         subscription.skips_retries && Retry::find(producer_of(event), event.attributes).is_some()
     };
-    let mut matches = matches.filter(|(_, event)| !is_withheld(event)).peekable();
+    let mut matches =
+        matches.filter(|(offset, event)| !is_withheld(event) && !erasures.hides(*offset, event)).peekable();
     let mut left = batch.encoded();
     while let Some((first_offset, first)) = matches.next() {
         // Each event is a slice of `left`, so the difference of their addresses is the event's position in `left`.
@@ -273,7 +308,7 @@ fn put_matching_events(
 /// `turn_bytes` of entries. Reduces `turn_bytes`.
 pub(super) fn queue_frames(
     subscription: &mut Subscription,
-    window: &Window,
+    Source { window, erasures }: &mut Source,
     outbox: &mut OutQueue<Entry>,
     outbox_limit: usize,
     frame_limit: usize,
@@ -285,20 +320,21 @@ pub(super) fn queue_frames(
     // An unconfirmed subscription continues without credit, because its client still waits for `subscribed`.
     while *turn_bytes > 0
         && (subscription.credit_bytes > 0 || subscription.unconfirmed.is_some())
+        && subscription.erased_change_end.is_none()
         && outbox.len_bytes() < outbox_limit
         && subscription.next_offset() <= target.last_offset
     {
-        let mut gathered = gather_fetched(subscription, frame_limit, turn_bytes);
+        let mut gathered = gather_fetched(subscription, erasures, frame_limit, turn_bytes);
         if !gathered.has_advanced {
             // In a quiet log, the window would keep deleted events readable for ever.
             let offset = subscription.next_offset();
             match window.starting_at(offset).filter(|_| offset >= target.log_start) {
                 Some(entries) => {
                     for entry in entries {
-                        if *turn_bytes == 0 || !gathered.take(subscription, entry, frame_limit) {
+                        if *turn_bytes == 0 || !gathered.take(subscription, erasures, entry, frame_limit) {
                             break;
                         }
-                        *turn_bytes = turn_bytes.saturating_sub(entry.len_bytes());
+                        *turn_bytes = turn_bytes.saturating_sub(erasures.weigh(entry));
                     }
                 }
                 None => {
@@ -326,7 +362,12 @@ pub(super) fn queue_frames(
 
 /// Begins a frame with the rest of the reader's last answer. Reduces `turn_bytes`.
 #[inline]
-fn gather_fetched(subscription: &mut Subscription, frame_limit: usize, turn_bytes: &mut usize) -> Gathered {
+fn gather_fetched(
+    subscription: &mut Subscription,
+    erasures: &mut Erasures,
+    frame_limit: usize,
+    turn_bytes: &mut usize,
+) -> Gathered {
     // The window may have served the subscription since the reader has begun.
     if !subscription.archived.runs.is_empty()
         && subscription.archived.first_offset != subscription.next_offset()
@@ -338,11 +379,11 @@ fn gather_fetched(subscription: &mut Subscription, frame_limit: usize, turn_byte
     while *turn_bytes > 0
         && let Some(entry) = subscription.fetched.pop_front()
     {
-        if !gathered.take(subscription, &entry, frame_limit) {
+        if !gathered.take(subscription, erasures, &entry, frame_limit) {
             subscription.fetched.push_front(entry);
             break;
         }
-        *turn_bytes = turn_bytes.saturating_sub(entry.len_bytes());
+        *turn_bytes = turn_bytes.saturating_sub(erasures.weigh(&entry));
     }
     if subscription.fetched.is_empty()
         && let Some(SearchEnd { last_index, next_offset }) = subscription.searched_to.take()

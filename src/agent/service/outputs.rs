@@ -91,6 +91,7 @@ impl KeptOutputs {
         // The comparison omits `producer_slot` and the encoded bytes that contain it, because the batch decides that slot.
         let is_same = |own: &EventView<'_>| {
             *stored == EventView { producer_slot: stored.producer_slot, encoded: stored.encoded, ..*own }
+                || (stored.is_blank_letter() && stored.topic == own.topic)
         };
         let Some((own, rest)) = own.filter(|(own, _)| is_same(own)) else {
             return Err(self.report_difference(stored.sequence, offset));

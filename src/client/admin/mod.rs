@@ -11,8 +11,6 @@ pub(super) mod archive;
 pub(super) mod backup;
 mod bindings;
 pub(super) mod consumers;
-#[cfg(feature = "cli")]
-pub(super) mod erasures;
 mod ids;
 #[cfg(feature = "cli")]
 pub(super) mod latency;

@@ -18,7 +18,8 @@ use crate::client::system::System;
 use crate::client::table::{StateOfEvent, check_key, send_change};
 use crate::entry::{
     DEAD_LETTER_SUFFIX, EventParts, EventView, INCOMPLETE_LETTER, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
-    LETTER_OFFSET_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, checked_events, encode_event, next_checked,
+    LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, checked_events, encode_event,
+    next_checked,
 };
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
@@ -356,7 +357,7 @@ impl Outputs {
         let mut text = error.to_owned();
         loop {
             let own = [
-                ("tercet.topic", event.topic.as_bytes()),
+                (LETTER_TOPIC_ATTRIBUTE, event.topic.as_bytes()),
                 (LETTER_OFFSET_ATTRIBUTE, offset.as_bytes()),
                 (LETTER_ERROR_ATTRIBUTE, &text.as_bytes()[..text.floor_char_boundary(ERROR_BYTES_MAX)]),
             ];

@@ -68,7 +68,7 @@ layout! {
         /// The last ones that have lowered the age of a topic, by stopping or shortening a rule. A later change can hide that in the
         /// rules themselves, so backups and restores look here.
         pub shortened: LogIndex;
-        /// The last ones with an erasure that release 0.4 has stored. It has not checked whether snapshots of the tables have a copy.
+        /// The last ones with an erasure of release 0.4. Only release 0.5 reads this field.
         pub unchecked: LogIndex;
     }
 }
@@ -109,6 +109,11 @@ fn split_filter(filter: &str) -> impl Iterator<Item = &str> {
 }
 
 impl ArchiveRules {
+    /// The newest erasure has the highest index and offset.
+    pub fn newest_erasure(&self) -> Option<Erasure> {
+        self.erasures.last().copied()
+    }
+
     /// The first event that any rule keeps, or [`NEVER`].
     pub fn first_offset(&self) -> Offset {
         self.rules.iter().map(|rule| rule.keeping.first_offset).min().unwrap_or(NEVER)

@@ -25,7 +25,7 @@ use super::warnings::warn;
 use super::watermarks::{ArchiveCount, HighWatermarks};
 use crate::base::ids::Offset;
 use crate::client::{Cluster, Error, Read, ReadFrom, StartAt, TopicCounter};
-use crate::entry::{ArchiveRules, Span};
+use crate::entry::Span;
 
 /// Fetches update the table at most this often.
 pub const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
@@ -252,9 +252,7 @@ impl Ends {
                 if log_start > self.watermarks().log_end {
                     self.count(counter, topics)?;
                 }
-                // While the log starts at offset 1, it has all events, and the archive doesn't matter.
-                let rules =
-                    Arc::new(if log_start > 1 { counter.read_rules()? } else { ArchiveRules::default() });
+                let rules = Arc::new(counter.read_rules()?);
                 let mut watermarks = self.watermarks.write();
                 watermarks.set_log_start(log_start)?;
                 watermarks.rules = rules;

@@ -229,7 +229,6 @@ impl<D: Disk> LogStore<D> {
             self.roll()?;
         }
         self.topic_counter.add_entry(&entry);
-        self.purge.note_entry(&entry, self.segments.active().segment.seq());
         self.ends.stage(entry);
         Ok(())
     }

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::erasures::ErasureCheck;
 use super::{attribute, read};
 use crate::base::checksum::hash64;
 use crate::base::ids::Offset;
@@ -14,9 +13,9 @@ use crate::base::shell::shell_word;
 use crate::base::units::counted;
 use crate::client::{Cluster, Error, Event, Read, ReadFrom, Reading, StartAt, StoredEvent};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, ID_ATTRIBUTE, INCOMPLETE_LETTER, INPUT_ATTRIBUTE,
-    KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, RETRY_ATTRIBUTE, Replay, SUM_ATTRIBUTE, WRITES_ATTRIBUTE,
-    consumer_of, key_of_timer, partition_of, target_topic, validate_topic,
+    BLANK_LETTER_ATTRIBUTE, DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, ID_ATTRIBUTE, INCOMPLETE_LETTER,
+    INPUT_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, RETRY_ATTRIBUTE, Replay, SUM_ATTRIBUTE, WRITES_ATTRIBUTE,
+    consumer_of, partition_of, validate_topic,
 };
 
 /// The attribute of a dead letter that has the topic of the original event.
@@ -43,10 +42,6 @@ pub(super) struct Letter {
     pub is_incomplete: bool,
     /// Neither the consumer nor a retry has written it. It may come from another cluster.
     pub is_foreign: bool,
-    /// The letter or its event is erased.
-    pub is_erased: bool,
-    /// The cluster doesn't tell this client whether the letter or its event is erased.
-    pub may_be_erased: bool,
 }
 
 #[derive(Default)]
@@ -81,24 +76,26 @@ impl Letters {
             ..Self::default()
         };
         let last = cluster.last_offset()?.unwrap_or(0);
-        let erasures = &mut ErasureCheck::open(cluster)?;
         let earliest = ReadFrom::At(StartAt::Earliest);
         let Reading { subscriber, warnings, .. } =
             cluster.open_read(&Read::new(&[&letters.topic], earliest))?;
         letters.warnings = warnings;
         letters.offsets = subscriber.position().offset..last + 1;
-        read(cluster, subscriber, last + 1, |letter| letters.add(&letter, erasures))?;
+        read(cluster, subscriber, last + 1, |letter| letters.add(&letter))?;
         // A node can still have a letter before the earliest offset.
         if let Some(offset) = single.filter(|offset| *offset < letters.offsets.start) {
             let subscriber = cluster.subscribe(StartAt::Offset(offset), &letters.topic)?;
-            read(cluster, subscriber, offset + 1, |letter| letters.add(&letter, erasures))?;
+            read(cluster, subscriber, offset + 1, |letter| letters.add(&letter))?;
         }
         Ok(letters)
     }
 
     /// Adds a letter to `by_offset`, or its offset to `invalid`. An invalid letter is an error only if the user has named it.
-    fn add(&mut self, letter: &StoredEvent<'_>, erasures: &mut ErasureCheck) -> Result<(), Error> {
+    fn add(&mut self, letter: &StoredEvent<'_>) -> Result<(), Error> {
         let offset = letter.offset;
+        if letter.attributes.get(BLANK_LETTER_ATTRIBUTE).is_some() {
+            return Ok(());
+        }
         let Some(topic) = original_topic(letter) else {
             if self.single == Some(offset) {
                 let text = format!(
@@ -117,16 +114,8 @@ impl Letters {
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
         let is_own = self.topic.strip_suffix(DEAD_LETTER_SUFFIX) == Some(consumer_of(letter.producer));
 
-        let key = letter.attributes.get(KEY_ATTRIBUTE);
-        let is_erased = erasures.is_erased(&self.topic, Offset(offset), key)?;
-        // An event precedes its letter, so the letter's offset replaces the placeholder in the check for erasures.
+        // An event precedes its letter, unless the letter is foreign.
         let event_offset = Offset(original.min(offset));
-        let mut is_event_erased = erasures.is_erased(topic, event_offset, key)?;
-        // The row of a timer is erased with its delayed event.
-        if let Some(target) = target_topic(topic).filter(|_| is_event_erased == Some(false)) {
-            is_event_erased = erasures.is_erased(target, event_offset, key_of_timer(letter.attributes))?;
-        }
-
         // A replay counts the offsets of this cluster. The letter has the key of its event, and so its partition.
         let partition =
             if self.replays.len() > 1 { partition_of(event_offset, letter.attributes) } else { 0 };
@@ -145,25 +134,14 @@ impl Letters {
             is_incomplete: attribute(letter, LETTER_ERROR_ATTRIBUTE)
                 .is_some_and(|error| error.starts_with(INCOMPLETE_LETTER)),
             is_foreign: !is_own && !is_copy,
-            is_erased: is_erased == Some(true) || is_event_erased == Some(true),
-            may_be_erased: is_erased.and(is_event_erased).is_none(),
         };
         self.by_offset.insert(offset, found);
         Ok(())
     }
 
-    /// Invalid and erased letters stay in the log, so they must not make each later command fail.
+    /// Invalid letters stay in the log, so they must not make each later command fail.
     pub(super) fn list_warnings(&self, cluster: &Cluster) -> Vec<String> {
-        let unchecked = self.choose().iter().any(|letter| letter.may_be_erased).then(|| {
-            "this may publish erased events again. To check that, the client must be allowed to read their topics".to_owned()
-        });
-        let own = [
-            self.describe_invalid(),
-            self.describe_erased(),
-            self.describe_foreign(),
-            self.describe_deleted(cluster),
-            unchecked,
-        ];
+        let own = [self.describe_invalid(), self.describe_foreign(), self.describe_deleted(cluster)];
         own.into_iter().flatten().chain(self.warnings.iter().cloned()).collect()
     }
 
@@ -195,16 +173,6 @@ impl Letters {
         ))
     }
 
-    fn describe_erased(&self) -> Option<String> {
-        let count = self.all().filter(|letter| letter.is_erased).count() as u64;
-        (count > 0).then(|| {
-            format!(
-                "left out {}",
-                counted(count, "dead letter whose event is erased", "dead letters whose events are erased")
-            )
-        })
-    }
-
     pub(super) fn topic(&self) -> &str {
         &self.topic
     }
@@ -229,11 +197,11 @@ impl Letters {
     }
 
     /// One letter for each event that the user wants, in order. The newest letter counts, because retention deletes it last. But a copy
-    /// never replaces an earlier letter, and erased letters are left out.
+    /// never replaces an earlier letter.
     pub(super) fn choose(&self) -> Vec<&Letter> {
         let wanted = self.single.map(|offset| self.by_offset.get(&offset).map(|letter| letter.event));
         let mut by_event = BTreeMap::new();
-        for letter in self.all().filter(|letter| !letter.is_erased) {
+        for letter in self.all() {
             let is_wanted = wanted.is_none_or(|event| event == Some(letter.event));
             let is_needless_copy = || letter.is_copy && by_event.contains_key(&letter.event);
             if is_wanted && !is_needless_copy() {

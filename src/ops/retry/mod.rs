@@ -7,7 +7,6 @@
 //!
 //! A retry deletes no letter, and doesn't move the consumer.
 
-mod erasures;
 mod letters;
 mod previous;
 mod timestamps;

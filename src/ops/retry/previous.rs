@@ -105,8 +105,11 @@ impl Traces {
         };
         // The rules are read last, so they have each erasure that has hidden a copy from the search.
         let rules = cluster.archive_state()?.rules;
-        let has_unknown_erasures = cluster.may_hide_erasures(&rules)
-            || rules.history.is_some_and(|it| it.forgotten > LogIndex::ZERO);
+        // A client with limited permissions gets the rules without their erasures.
+        let is_limited =
+            cluster.certificate_name.is_some() && rules.erasures.is_empty() && rules.index > LogIndex::ZERO;
+        let has_unknown_erasures =
+            is_limited || rules.history.is_some_and(|it| it.forgotten > LogIndex::ZERO);
         let erased_before = rules.erasures.iter().map(|erasure| erasure.before.0).max().unwrap_or(0);
         let complete_from = if has_unknown_erasures { u64::MAX } else { first_kept.max(erased_before) };
         // The missing copy precedes the next one.

@@ -123,7 +123,8 @@ impl Producers {
         let mut applied = Applied::Nothing;
         let mut configuration = None;
         match header.kind {
-            EntryKind::Noop | EntryKind::Trim | EntryKind::BeginTables => {}
+            EntryKind::Noop | EntryKind::BeginTables => {}
+            EntryKind::Trim => self.table.late_parts.note_trim(entry.trim()?.offset),
             EntryKind::Advance => {
                 for item @ AdvanceItem { to, .. } in entry.positions()?.items() {
                     let moved = self.table.move_position(item, now_ns);
@@ -135,6 +136,9 @@ impl Producers {
                 let (part, _) = entry.state_part()?;
                 if part.is_last() {
                     self.table.complete_state(&part, now_ns);
+                } else if self.table.log_state.has_sums {
+                    self.table.late_parts.note_part(part.next_offset, header.base_offset);
+                    self.table.late_parts.note_erasure(self.table.log_state.erased_before);
                 }
             }
             EntryKind::Events => self.apply_events(&header, &entry.events()?, now_ns)?,
@@ -164,6 +168,7 @@ impl Producers {
 
         if let Some(configuration) = &configuration {
             self.table.ids.set_rules(&configuration.id_rules);
+            self.table.late_parts.note_erasure(self.table.log_state.erased_before);
         }
         self.table.ids.forget_surplus(self.table.log_state.id_limits(), now_ns);
         self.table.expire();

@@ -248,6 +248,11 @@ impl Producers {
         self.consumers_after("").chain(created.filter(|known| known.consumer.is_some()))
     }
 
+    /// Log files that begin at this offset or later have no bytes of the erasure that ends at `before`.
+    pub fn find_erased_end(&self, before: Offset) -> Offset {
+        self.table.late_parts.find_end(before)
+    }
+
     /// Whether the next entry can say that a consumer is in an outage.
     pub fn stores_outages(&self) -> bool {
         self.tail().has_sums

@@ -176,7 +176,7 @@ impl<C: Clock> Batcher<C> {
         self.members.replace_configurations(configurations, &mut self.peers, &mut self.cx);
         self.cx.log.restart_after(&base, self.cx.now_ns);
         self.retention.restart(log_start);
-        self.follow_archive_rules(None);
+        self.follow_archive_rules();
         self.peers.forget_entries();
 
         self.cx.rings.terms.follow(&TermRuns::after(id), id.index);

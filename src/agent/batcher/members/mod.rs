@@ -23,6 +23,7 @@ pub use self::configurations::{Configurations, Own, memberships_of, recovery_adv
 pub use self::hard_state::{Pins, halt_core};
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use self::configurations::{membership_of, missing_voters, recovery_after_rollback};
 use self::hard_state::HardStateWriter;
@@ -34,7 +35,7 @@ use crate::agent::rings::control::Fatal;
 use crate::base::address::Address;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{Incarnation, LogIndex, NodeId, StartId, Term};
-use crate::entry::{Configuration, Entry, MemberAddresses};
+use crate::entry::{Configuration, Entry, HIDING_SINCE, Member, MemberAddresses};
 use crate::log::StoredHardState;
 use crate::raft::{Membership, MembershipError, Raft};
 
@@ -72,6 +73,8 @@ pub struct Members {
     doubted_by: BTreeMap<NodeId, u64>,
     /// A peer doubts this node, or refuses it as a copy. A copy would let clients wait for ever, or keep their events from the cluster.
     may_be_copy: bool,
+    /// The index of the newest erasure in the log at the start, or zero.
+    erasure_at_start: LogIndex,
     /// When this node next closes the connections of its clients.
     next_close_ns: u64,
     /// Peers that belong to another cluster.
@@ -92,6 +95,11 @@ impl Members {
             own,
             incarnation,
             random,
+            erasure_at_start: configurations
+                .newest()
+                .archive
+                .newest_erasure()
+                .map_or(LogIndex::ZERO, |erasure| erasure.since),
             configurations,
             hard_state: HardStateWriter::new(hard_state),
             // The conductor starts only with the newest configuration. The leader may be in the committed one.
@@ -351,6 +359,15 @@ impl Members {
         cx.counters.cluster_version.set(u64::from(version));
     }
 
+    /// Whether readers could get events whose erasure has been reported as applied by all members. That report covers neither a node that
+    /// has not reached the entry that adds it, nor a node that has forgotten the commit in a restart.
+    fn may_lack_erasure(&self) -> bool {
+        let committed = self.configurations.committed();
+        let is_other = |member: &Member| ![Incarnation(0), self.incarnation].contains(&member.incarnation);
+        let uncommitted = committed.archive.index.next()..=self.configurations.newest().archive.index;
+        committed.member(self.own).is_some_and(is_other) || uncommitted.contains(&self.erasure_at_start)
+    }
+
     /// Notifies the conductor of a new configuration, and closes streams to nodes that are not accepted. Called every turn,
     /// because a ring may be full.
     pub fn notify_of_members(&mut self, peers: &mut Peers, cx: &mut Context) {
@@ -358,11 +375,14 @@ impl Members {
         let index = configurations.index();
         if self.is_conductor_outdated {
             let configuration = Box::new(configurations.newest().clone());
+            if configuration.cluster_version >= HIDING_SINCE {
+                cx.newest_rules = Arc::clone(&configuration.archive);
+            }
             let committed = configurations.committed().members().copied().collect();
             let id_for_clients = configurations.id_for_clients(cx.settings.cluster_id);
             cx.counters.cluster_id_low.set(id_for_clients.map_or(0, |id| id.0 as u64));
             // Without the id, the conductor refuses new publishers and subscribers, which a possible copy must not serve.
-            let id_for_clients = id_for_clients.filter(|_| !self.may_be_copy);
+            let id_for_clients = id_for_clients.filter(|_| !self.may_be_copy && !self.may_lack_erasure());
             let notice = ConductorNotice::Configuration { index, configuration, committed, id_for_clients };
             let sent = cx.rings.to_conductor.push(notice);
             self.is_conductor_outdated = sent.is_err();

@@ -245,8 +245,6 @@ impl<C: Clock> Publishing<C> {
         }
 
         let first = frame.next_sequence;
-        let name = self.producers.name_of(id).unwrap_or_default();
-        let dead_letters = count_dead_letters(events, consumer_of(name));
         let outputs = Outputs {
             id,
             epoch,
@@ -264,7 +262,6 @@ impl<C: Clock> Publishing<C> {
             return Some(AdvanceOutcome::BadOutputs);
         }
         self.programs.note_position(id, frame.position);
-        cx.counters.dead_letters.add(dead_letters);
         None
     }
 
@@ -275,6 +272,10 @@ impl<C: Clock> Publishing<C> {
         reply_to: Option<ReplyTo>,
         cx: &mut Context,
     ) -> Result<(), EntryError> {
+        let name = self.producers.name_of(outputs.id).unwrap_or_default();
+        let dead_letters = count_dead_letters(outputs.events, consumer_of(name));
+        let blanked = (dead_letters > 0).then(|| self.blank_erased_letters(outputs.events, cx)).flatten();
+        let outputs = &Outputs { events: blanked.as_deref().unwrap_or(outputs.events), ..*outputs };
         if outputs.has_rows {
             self.fence_owners(outputs.id, outputs.events, cx);
             self.begin_tables(cx);
@@ -285,6 +286,7 @@ impl<C: Clock> Publishing<C> {
             added = self.push_outputs(outputs, cx);
         }
         let first_offset = added?;
+        cx.counters.dead_letters.add(dead_letters);
         if outputs.has_rows {
             self.note_rows(outputs.events);
         }
@@ -331,7 +333,7 @@ fn is_consistent(frame: &AdvanceFrame) -> bool {
     })
 }
 
-pub(super) fn count_dead_letters(events: &[u8], consumer: &str) -> u64 {
+fn count_dead_letters(events: &[u8], consumer: &str) -> u64 {
     checked_events(events).filter(|event| event.topic.strip_suffix(".dead-letter") == Some(consumer)).count()
         as u64
 }

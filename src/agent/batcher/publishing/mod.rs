@@ -11,6 +11,7 @@
 mod bindings;
 mod commit;
 mod consumers;
+mod erased;
 mod expiries;
 mod ids;
 mod partitions;
@@ -44,6 +45,7 @@ use super::settings::BatcherSettings;
 use super::status::stages::BatchClock;
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, LogCommand, PublishFrame, ReplyTo, Rows};
 use crate::agent::rings::control::Fatal;
+use crate::archive::KeepFilter;
 use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::EVENT_BYTES_MAX;
@@ -126,6 +128,8 @@ pub struct Publishing<C> {
     waiters: Waiters,
     /// The last program of each consumer, to decide whether its end counts as a failed attempt.
     programs: Programs,
+    /// For the newest rules, as of the last dead letter or retry.
+    erasures: KeepFilter,
     /// The queries that wait until a quorum has confirmed this leader.
     queries: Queries,
     /// The transactions and compare-and-set requests that wait for the tables.
@@ -166,6 +170,7 @@ impl<C: Clock> Publishing<C> {
             opened: Vec::new(),
             waiters: Waiters::new(applied.index),
             programs: Programs::default(),
+            erasures: KeepFilter::default(),
             queries: Queries::default(),
             conditions: Conditions::default(),
             states: States::default(),

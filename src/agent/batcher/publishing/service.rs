@@ -8,7 +8,7 @@
 //! is a row can also begin the tables. Like a publisher's row, it is noted for the waiting conditions, and for the timers that are about
 //! to fire. It fences the consumer whose state it changes.
 
-use super::consumers::{Outputs, count_dead_letters};
+use super::consumers::Outputs;
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::service::ServiceOutputs;
@@ -38,20 +38,20 @@ impl<C: Clock> Publishing<C> {
         let first = outputs.first;
         let count = outputs.count.into();
         let events = &outputs.bytes[..];
-        let dead_letters = count_dead_letters(events, service.name);
         let has_rows = checked_events(events).any(|event| event.row().is_some());
         let outputs =
             Outputs { id, epoch: service.epoch, first, count, events, received_ns: cx.now_ns, has_rows };
         self.add_together(&outputs, None, cx).expect("the outputs of one event fit into an entry");
-        cx.counters.dead_letters.add(dead_letters);
     }
 
-    /// Appends a part of a snapshot. Drops the part if its service is deleted, it doesn't fit this log, or the node accepts no events.
+    /// Appends a part of a snapshot. Drops the part if it is outdated, its service is deleted, it doesn't fit this log, or the node accepts no events.
     pub fn append_state_part(&mut self, part: &StatePart, bytes: &[u8], cx: &mut Context) {
         let last = cx.log.last();
         let service = self.producers.find_service().filter(|service| service.id == part.id);
+        // The rows of an outdated snapshot can belong to an erasure that is reported as complete.
+        let tables = self.producers.stored(ServiceKind::Tables);
         let is_of_tables =
-            self.producers.stored(ServiceKind::Tables).is_some_and(|tables| tables.id == part.id);
+            tables.is_some_and(|tables| tables.id == part.id && tables.saved.next_index <= part.next_index);
         if accepts_events(cx)
             && (service.is_some() || is_of_tables)
             && part.fits(last.index.next(), last.next_offset)

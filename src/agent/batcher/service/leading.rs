@@ -48,8 +48,6 @@ pub(super) struct SaveSchedule {
     request: Option<SaveRequest>,
     /// The nodes that were asked since the last valid snapshot, the most recent last.
     asked: Vec<NodeId>,
-    /// The log has parts after the last valid state.
-    has_parts: bool,
     /// Before this time, `Space::is_worth_a_save` starts no snapshot. Otherwise a small state would get one after each segment.
     rest_end_ns: u64,
 }
@@ -62,14 +60,8 @@ impl SaveSchedule {
             Some(_) => {
                 self.pause_end_ns = pause_end_ns;
                 self.request = None;
-                self.has_parts = true;
             }
         }
-    }
-
-    /// Whether parts of a save may still arrive, also from a node that is frozen now.
-    pub(super) const fn is_unfinished(&self) -> bool {
-        self.has_parts || !self.asked.is_empty()
     }
 }
 

@@ -10,14 +10,12 @@
 //! | `local.rs` | feeds this node's service, and finds out its condition |
 //! | `queries.rs` | queries that wait for it |
 //! | `save.rs` | sends the parts of a state to the leader |
-//! | `late_parts.rs` | parts that an erasure would leave |
 //! | `space.rs` | what a save needs and frees on the disks |
 //! | `leading.rs` | as leader: opens the service, chooses who saves, and passes leadership to a working service |
 //!
 //! This file changes [`Services`] and its counters. It also sends reports to peers, replies to queries, and the service's *assignment*: the
 //! last snapshot, whether this node leads, and whether to take a snapshot.
 
-mod late_parts;
 mod leading;
 mod local;
 mod queries;
@@ -26,7 +24,6 @@ mod space;
 
 use std::collections::VecDeque;
 
-use self::late_parts::LateParts;
 use self::leading::{SaveSchedule, TransferSchedule};
 use self::local::LocalService;
 use self::save::SnapshotPart;
@@ -67,8 +64,6 @@ struct ServiceCounters {
     has_later_state: Counter,
     /// 0 unless this node saves.
     saving_ms: Counter,
-    /// 1 while a save runs, or while parts may follow the last event that their state lacks.
-    has_late_parts: Counter,
     outputs_waiting_ms: Counter,
     states_saved: Counter,
     parts_sent_again: Counter,
@@ -97,7 +92,6 @@ impl ServiceCounters {
             saved_bytes: add([names::SERVICE_SAVED_BYTES, "tables_saved_bytes"]),
             has_later_state: add([names::SERVICE_HAS_LATER_STATE, ""]),
             saving_ms: add([names::SERVICE_SAVING_MS, "tables_saving_ms"]),
-            has_late_parts: add(["", names::TABLES_HAS_LATE_PARTS]),
             outputs_waiting_ms: add([names::SERVICE_OUTPUTS_WAITING_MS, ""]),
             states_saved: add(["service_states_saved", "tables_states_saved"]),
             parts_sent_again: add(["service_parts_sent_again", "tables_parts_sent_again"]),
@@ -172,7 +166,6 @@ pub struct Services {
     next_report_ns: u64,
     next_update_ns: u64,
     saves: SaveSchedule,
-    late_parts: LateParts,
     transfers: TransferSchedule,
     /// As leader: parts that wait for capacity.
     parts: VecDeque<SnapshotPart>,
@@ -190,7 +183,6 @@ impl Services {
             next_report_ns: 0,
             next_update_ns: 0,
             saves: SaveSchedule::default(),
-            late_parts: LateParts::default(),
             transfers: TransferSchedule::default(),
             parts: VecDeque::new(),
             counters: ServiceCounters::new(kind, counters),
@@ -222,7 +214,6 @@ impl Services {
         let is_part = entry.header().kind == EntryKind::ServiceState;
         let part = is_part.then(|| entry.view().state_part().ok()).flatten().map(|(part, _)| part);
         let part = part.filter(|part| kind_of(part, producers) == self.kind);
-        self.late_parts.note_applied(entry.header(), part.as_ref());
         self.saves.note_applied(entry, part.as_ref(), cx.now_ns + self.limits.save_pause_ns);
         if part.is_some_and(|part| part.is_last()) {
             self.counters.states_saved.increment();
@@ -282,10 +273,6 @@ impl Services {
         self.local.as_ref().and_then(|local| local.problem.as_deref())
     }
 
-    pub fn index_without_late_parts(&self) -> Option<LogIndex> {
-        self.late_parts.clean_index()
-    }
-
     /// Whether this node saves at less than the pace of the events.
     pub fn has_slow_save(&self) -> bool {
         self.local.as_ref().and_then(|local| local.save.as_ref()).is_some_and(|save| save.allowed_growth > 1)
@@ -306,12 +293,8 @@ impl Services {
         let stored = view.stored();
         let counters = &self.counters;
         counters.saved_at.set(stored.map_or(0, |stored| stored.saved.next_index.0));
-        let has_saver =
-            self.saves.is_unfinished() || self.reports(view).any(|(_, report)| report.saver.is_some());
         // `first_part` is zero until the service has its first snapshot.
         let stored = stored.filter(|stored| stored.saved.first_part > LogIndex::ZERO);
-        let has_late_parts = has_saver || (stored.is_some() && self.late_parts.may_follow_last_event());
-        counters.has_late_parts.set(has_late_parts.into());
         counters.saved_offset.set(stored.map_or(0, |stored| stored.next_offset.prev().0));
         counters.saved_bytes.set(stored.map_or(0, |stored| stored.saved.bytes));
         self.reports(view).map(|(_, report)| report.offset).max().unwrap_or_default().next()

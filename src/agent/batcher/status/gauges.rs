@@ -199,7 +199,6 @@ impl<C: Clock> Batcher<C> {
         let leader = self.cx.raft.leader();
         let applied = self.cx.log.applied().index;
         let missing = self.known_commit().map(|commit| commit.0.saturating_sub(applied.0));
-        self.archiving.warn_of_stale_reads(leader.is_some(), self.cx.now_ns);
         let is_leader = self.cx.raft.is_leader();
         let gauges = &mut self.gauges;
         // Without a leader, or before its first append, the lag is unknown. The last value then stays.

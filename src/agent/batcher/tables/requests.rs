@@ -99,6 +99,10 @@ impl<C: Clock> Batcher<C> {
         if let Err(text) = check_transaction(&frame.events, conditions) {
             return Some(Refusal { code: PublishErrorCode::Malformed, text });
         }
+        if self.publishing.retries_erased_event(frame, &self.cx) {
+            let text = "the event of a dead letter was erased meanwhile; repeat the command".to_owned();
+            return Some(Refusal { code: PublishErrorCode::NotAllowed, text });
+        }
         let too_many =
             self.obstacle_to_writes(frame).map(|text| Refusal { code: PublishErrorCode::NeedsUpgrade, text });
         too_many.or_else(|| self.obstacle_to_events(frame))

@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use data_encoding::BASE64;
 use serde_json::{Map, Value, json};
 
+use crate::archive::KeepFilter;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::counted;
 use crate::cli::events::print::attributes_json;
@@ -23,12 +24,13 @@ const SHOWN_CHARS: usize = 100;
 pub struct Dump<W: Write> {
     out: W,
     json: bool,
+    erasures: KeepFilter,
     failure: Option<io::Error>,
 }
 
 impl<W: Write> Dump<W> {
-    pub fn new(out: W, json: bool) -> Self {
-        Self { out, json, failure: None }
+    pub fn new(out: W, json: bool, erasures: KeepFilter) -> Self {
+        Self { out, json, erasures, failure: None }
     }
 
     pub fn entry(&mut self, entry: &EntryView<'_>, commit_hint: LogIndex) {
@@ -36,9 +38,12 @@ impl<W: Write> Dump<W> {
             return;
         }
         let printed = if self.json {
-            crate::cli::terminal::json::write_json_line(&mut self.out, &to_json(entry, commit_hint))
+            crate::cli::terminal::json::write_json_line(
+                &mut self.out,
+                &to_json(entry, commit_hint, &mut self.erasures),
+            )
         } else {
-            write_text(&mut self.out, entry)
+            write_text(&mut self.out, entry, &mut self.erasures)
         };
         self.failure = printed.err();
     }
@@ -66,7 +71,7 @@ fn kind_text(kind: EntryKind) -> &'static str {
     }
 }
 
-fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex) -> Value {
+fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex, erasures: &mut KeepFilter) -> Value {
     let header = entry.header();
     let mut line = json!({
         "index": header.index.0,
@@ -85,7 +90,7 @@ fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex) -> Value {
             object.insert("first_offset".to_owned(), json!(header.base_offset.0));
             let last = header.next_offset().prev();
             object.insert("last_offset".to_owned(), json!(last.0));
-            ("events", entry.events().map(|events| events_json(&events)))
+            ("events", entry.events().map(|events| events_json(&events, erasures)))
         }
         EntryKind::Configuration => {
             ("configuration", entry.configuration().map(|configuration| configuration_json(&configuration)))
@@ -116,8 +121,11 @@ fn state_json(part: StatePart, bytes: &[u8]) -> Value {
     })
 }
 
-fn events_json(events: &EventsView<'_>) -> Value {
+fn events_json(events: &EventsView<'_>, erasures: &mut KeepFilter) -> Value {
     let each = |(offset, event): (Offset, EventView<'_>)| {
+        if erasures.hides(offset, &event) {
+            return json!({ "offset": offset.0, "topic": event.topic, "is_erased": true });
+        }
         let producer = events.producers().get(event.producer_slot);
         event_json(offset, &event, producer)
     };
@@ -186,7 +194,7 @@ fn configuration_json(configuration: &Configuration) -> Value {
     })
 }
 
-fn write_text(out: &mut impl Write, entry: &EntryView<'_>) -> io::Result<()> {
+fn write_text(out: &mut impl Write, entry: &EntryView<'_>, erasures: &mut KeepFilter) -> io::Result<()> {
     let header = entry.header();
     let index = header.index;
     let term = header.term;
@@ -236,6 +244,10 @@ fn write_text(out: &mut impl Write, entry: &EntryView<'_>) -> io::Result<()> {
 
     let Ok(events) = entry.events() else { return Ok(()) };
     for (offset, event) in &events {
+        if erasures.hides(offset, &event) {
+            writeln!(out, "  {offset} {} (erased)", event.topic)?;
+            continue;
+        }
         let producer = events.producers().get(event.producer_slot).map_or("?", |producer| producer.name);
         let topic = event.topic;
         let sequence = event.sequence;

@@ -26,8 +26,6 @@ pub struct Export<W: Write> {
     uncommitted: u64,
     keep_filter: KeepFilter,
     skips_erased: bool,
-    skipped: u64,
-    has_warned_of_erased: bool,
     /// What is wrong with the files, until a warning has said it.
     flaws: Vec<String>,
     failure: Option<io::Error>,
@@ -42,8 +40,6 @@ impl<W: Write> Export<W> {
             uncommitted: 0,
             keep_filter: KeepFilter::default(),
             skips_erased,
-            skipped: 0,
-            has_warned_of_erased: false,
             flaws: Vec::new(),
             failure: None,
         }
@@ -56,13 +52,6 @@ impl<W: Write> Export<W> {
     /// The command reports this flaw of the files at its end. If an event is printed before that, a warning precedes the event.
     pub fn note_flaw(&mut self, flaw: impl Display) {
         self.flaws.push(flaw.to_string());
-    }
-
-    fn warn_of_erased(&mut self) {
-        if !self.has_warned_of_erased {
-            self.has_warned_of_erased = true;
-            print_stderr("warning: the output has erased events; to leave them out, add --skip-erased");
-        }
     }
 
     /// Prints the entry's events that are in the range. Without `is_wanted`, it only counts them as uncommitted.
@@ -78,12 +67,8 @@ impl<W: Write> Export<W> {
                 self.uncommitted += 1;
                 continue;
             }
-            if self.keep_filter.hides(offset, &event) {
-                if self.skips_erased {
-                    self.skipped += 1;
-                    continue;
-                }
-                self.warn_of_erased();
+            if self.skips_erased && self.keep_filter.hides(offset, &event) {
+                continue;
             }
             let producer = events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
             self.print(Archived { index, written_unix_ns, offset, producer, event });
@@ -120,12 +105,6 @@ impl<W: Write> Export<W> {
             print_stderr(format_args!(
                 "tercet: left out {} at the end, because this node does not know whether they are committed; --uncommitted prints them",
                 counted(self.uncommitted, "event", "events")
-            ));
-        }
-        if self.skipped > 0 {
-            print_stderr(format_args!(
-                "tercet: left out {}",
-                counted(self.skipped, "erased event", "erased events")
             ));
         }
         Ok(())

@@ -11,6 +11,7 @@ mod report;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 
@@ -18,6 +19,7 @@ use self::dump::Dump;
 use self::export::Export;
 pub use self::import::import_archive;
 pub use self::report::to_json;
+use crate::archive::KeepFilter;
 use crate::backup::{ArchiveNeeds, PointSearch, Until, find_backup, read_options};
 use crate::base::ids::Offset;
 use crate::cli::local::verify::{CheckError, check};
@@ -63,8 +65,8 @@ pub struct ExportOptions {
     /// Also print the last events, of which this node doesn't know whether they are committed. Some can be acknowledged
     #[arg(long)]
     pub uncommitted: bool,
-    /// Leave out the erased events that the log still has
-    #[arg(long)]
+    /// With =false, also print the erased events that the log still has
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub skip_erased: bool,
 }
 
@@ -149,7 +151,10 @@ fn find_lost_entries(data_dir: &Path, error: &CheckError) -> Vec<LostRun> {
 
 pub fn dump(options: &LogOptions) -> Outcome {
     let data_dir = &find_backup(&options.data_dir);
-    let mut dump = Dump::new(stdout(), options.json);
+    // An erasure follows its events. The second pass reports any damage.
+    let mut needs = ArchiveNeeds::default();
+    let _ = check(data_dir, &mut |entry, _| needs.note(entry));
+    let mut dump = Dump::new(stdout(), options.json, KeepFilter::new(Arc::clone(needs.rules())));
     let checked = check(data_dir, &mut |entry, hint| dump.entry(entry, hint));
     // The entries before a damaged one are printed too.
     finish(data_dir, dump.finish(), checked)

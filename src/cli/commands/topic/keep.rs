@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::copies::{warn_if_limited, warn_if_undecided};
+use super::shared::{warn_if_limited, warn_if_undecided};
 use super::shortening::{Deleted, to_filter};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::last_argument;

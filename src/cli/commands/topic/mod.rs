@@ -1,8 +1,8 @@
 //! `tercet topic`. This file has `list`, which only reads. `keep.rs` changes the rules for kept topics, and `erase.rs` deletes events.
 
-mod copies;
 mod erase;
 mod keep;
+mod shared;
 mod shortening;
 
 use std::process::ExitCode;

@@ -11,11 +11,12 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::copies::{list_names, to_time, visit_events};
+use super::shared::{list_names, to_time};
 use crate::base::ids::Offset;
 use crate::base::units::{counted, utc_text};
 use crate::client::ArchiveState;
 use crate::entry::{ArchivedTopics, KeepRule, Span, TopicRow};
+use crate::ops::erase::visit_events;
 use crate::{Cluster, Error, Read, ReadFrom, StartAt, TopicStatus};
 
 /// The events that a change deletes or gives up, counted by topic.

@@ -85,10 +85,18 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
     },
     Profile {
         name: "erased-rows",
-        about: "long after the erasure of a row, its watcher returns, and a consumer makes a dead letter of it",
+        about: "after the erasure of a row, its watcher returns",
         adjust: delete_soon_under_little_load,
         script: Some(|cluster| cluster.run_checks(Kind::RowEraser, 1, rare::ERASED_ROW_WATCHED)),
         reaches: &[rare::ERASED_ROW_WATCHED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "erased-copies",
+        about: "rows are erased while snapshots are written, and a consumer then makes dead letters of them",
+        adjust: delete_soon_under_little_load,
+        script: Some(|cluster| cluster.run_checks(Kind::HeldRowEraser, 40, rare::ERASED_ROW_SEARCHED)),
+        reaches: &[rare::ERASED_ROW_SEARCHED],
         ..Profile::PLAIN
     },
     Profile {

@@ -409,7 +409,6 @@ impl Cluster {
             flushed_generation: serving.writer.store().generation(),
             started_after_repair: node.started_after_repair,
             listed: serving.reader.lists().last_index(),
-            without_late_parts: serving.batcher.index_without_late_parts(),
             holdings: serving.batcher.holdings(),
             trim: serving.batcher.trim_in_progress().map(|id| (id, self.find_largest_retention(place))),
         };
@@ -421,7 +420,6 @@ impl Cluster {
         self.check_standby(place)?;
         self.check_archive(place)?;
         self.check_erased_events(place)?;
-        self.check_late_letters(place)?;
         self.check_service(place)
     }
 

@@ -1,5 +1,5 @@
-//! A node reports that an erasure is done only when no file of its log has an earlier event, also not in the unused part of a segment.
-//! From then on, no file with a dead letter of such an event is recycled.
+//! A node reports that an erasure is done only when no file of its log has an earlier event, or a part of an earlier snapshot of the
+//! tables. That includes the unused part of a segment.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,8 @@ use super::cluster::Cluster;
 use super::node::SimNode;
 use super::report::Violation;
 use tercet::base::ids::Offset;
-use tercet::entry::{EntryHeader, EntryView};
+use tercet::base::service::ServiceKind;
+use tercet::entry::{EntryHeader, EntryKind, EntryView};
 
 /// Entries begin at multiples of this.
 const ALIGNMENT_BYTES: usize = 8;
@@ -20,54 +21,36 @@ fn find_erased_before(node: &SimNode, known: Offset) -> Option<Offset> {
     let trimmed = || erasures.iter().filter(|erasure| erasure.before <= first_stored);
     // A report takes long, and most turns need none.
     trimmed().find(|erasure| erasure.before > known)?;
-    let report = reader.describe_archive(first_stored)?;
+    let report = node.serving()?.batcher.with_late_parts(reader.describe_archive(first_stored)?);
     trimmed().filter(|erasure| erasure.since <= report.clean_index).map(|erasure| erasure.before).max()
 }
 
-/// A file with an entry whose events begin before this offset, and that entry.
-fn find_old_entry(node: &SimNode, before: Offset) -> Option<(PathBuf, EntryHeader)> {
+/// A file with an entry whose events or rows are from before this offset, and that entry.
+fn find_old_entry(node: &SimNode, before: Offset, checks_parts: bool) -> Option<(PathBuf, EntryHeader)> {
+    let batcher = &node.serving()?.batcher;
+    let tables =
+        batcher.producers().stored(ServiceKind::Tables).filter(|_| checks_parts).map(|tables| tables.id);
+    let is_old_part = |bytes: &[u8]| {
+        let part = EntryView::parse(bytes).ok().and_then(|(entry, _)| Some(entry.state_part().ok()?.0));
+        part.is_some_and(|part| Some(part.id) == tables && !part.is_last() && part.next_offset < before)
+    };
     let is_of_log = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         name == "spare" || name.starts_with("seg-") || name.starts_with("free-")
     };
     node.disk.files().into_iter().filter(is_of_log).find_map(|path| {
         let bytes = node.disk.bytes(&path);
-        let positions = (0..bytes.len()).step_by(ALIGNMENT_BYTES);
-        let mut headers = positions.filter_map(|position| EntryHeader::decode(&bytes[position..]).ok());
-        let old = headers.find(|header| header.event_count > 0 && header.base_offset < before)?;
+        let old = (0..bytes.len()).step_by(ALIGNMENT_BYTES).find_map(|position| {
+            let header = EntryHeader::decode(&bytes[position..]).ok()?;
+            let has_old_events = header.event_count > 0 && header.base_offset < before;
+            let has_old_rows = header.kind == EntryKind::ServiceState && is_old_part(&bytes[position..]);
+            (has_old_events || has_old_rows).then_some(header)
+        })?;
         Some((path, old))
     })
 }
 
-/// A file that waits to be recycled, with a dead letter of an event before this offset.
-fn find_recycled_letter(node: &SimNode, before: Offset) -> Option<PathBuf> {
-    let is_waiting = |path: &PathBuf| {
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        name == "spare" || name.starts_with("free-")
-    };
-    let find_copied = |bytes: &[u8]| EntryView::parse(bytes).ok()?.0.events().ok()?.find_oldest_copied();
-    node.disk.files().into_iter().filter(is_waiting).find(|path| {
-        let bytes = node.disk.bytes(path);
-        let positions = (0..bytes.len()).step_by(ALIGNMENT_BYTES);
-        positions.filter_map(|position| find_copied(&bytes[position..])).any(|offset| offset < before)
-    })
-}
-
 impl Cluster {
-    /// Checks a node whenever files have left its log.
-    pub(super) fn check_late_letters(&mut self, place: usize) -> Result<(), Violation> {
-        let node = &mut self.nodes[place];
-        let released = node.serving().filter(|serving| !serving.writer.store().has_removed_files());
-        let Some(first_stored) = released.map(|serving| serving.reader.first_stored()) else { return Ok(()) };
-        if std::mem::replace(&mut node.checked_letters, first_stored) == first_stored {
-            return Ok(());
-        }
-        let before = find_erased_before(node, Offset::ZERO);
-        let Some(path) = before.and_then(|before| find_recycled_letter(node, before)) else { return Ok(()) };
-        let what = format!("{} of node {} has the dead letter of an erased event", path.display(), node.id);
-        Err(Violation::new("erased events leave all files", what))
-    }
-
     /// Checks a node after one of its turns.
     pub(super) fn check_erased_events(&mut self, place: usize) -> Result<(), Violation> {
         let node = &mut self.nodes[place];
@@ -77,12 +60,14 @@ impl Cluster {
             return Ok(());
         };
         node.checked_erasures = before;
-        let Some((path, old)) = find_old_entry(node, before) else { return Ok(()) };
+        // A node knows only of the parts that were written under the newest cluster version.
+        let checks_parts = !self.shape.has_upgrades;
+        let Some((path, old)) = find_old_entry(node, before, checks_parts) else { return Ok(()) };
         let what = format!(
-            "node {} reports the erasure before offset {before} as done, but {} has the event {}",
+            "node {} reports the erasure before offset {before} as done, but {} has the entry {}",
             node.id,
             path.display(),
-            old.base_offset
+            old.index
         );
         Err(Violation::new("erased events leave all files", what))
     }

@@ -23,7 +23,7 @@ pub(super) struct Member<'a> {
 
 impl Member<'_> {
     fn is_clean_of(&self, erasure: &Erasure) -> bool {
-        self.report.is_some_and(|it| it.first_stored >= erasure.before && it.clean_index >= erasure.since)
+        self.report.is_some_and(|report| report.is_clean_of(erasure))
     }
 }
 

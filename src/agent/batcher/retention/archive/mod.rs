@@ -14,12 +14,10 @@ mod copies;
 mod erasures;
 mod readers;
 mod requests;
-mod stale_reads;
 mod trims;
 
 use std::sync::Arc;
 
-use self::stale_reads::StaleReads;
 use crate::agent::batcher::Batcher;
 use crate::agent::batcher::peers::PeerArchive;
 use crate::agent::counter_set::counter_set;
@@ -27,7 +25,7 @@ use crate::agent::rings::commands::{ArchiveAsker, ArchiveEvent, ArchiveQuery, Ar
 use crate::archive::changes::{self, Place};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::entry::{ArchiveRules, Configuration, FOREVER_NS, LogHistory, NEVER, Span};
+use crate::entry::{ArchiveRules, Configuration, Erasure, FOREVER_NS, LogHistory, NEVER, Span};
 use crate::log::DiskErrorKind;
 use crate::metrics::{Counters, names};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
@@ -77,7 +75,6 @@ pub(in super::super) struct ArchiveTracker {
     step_ns: Option<u64>,
     /// When `age_archive` has last appended rules. No deadline is stored instead, because `step_ns` can shrink meanwhile.
     last_ageing_ns: Option<u64>,
-    stale_reads: StaleReads,
     counters: ArchiveCounters,
 }
 
@@ -86,7 +83,6 @@ impl ArchiveTracker {
         let counters = ArchiveCounters::new(registry);
         counters.show(committed);
         Self {
-            stale_reads: StaleReads::new(&committed.archive, registry),
             rules: Arc::clone(&committed.archive),
             history: Arc::clone(&committed.history),
             own: None,
@@ -94,12 +90,6 @@ impl ArchiveTracker {
             step_ns: None,
             last_ageing_ns: None,
             counters,
-        }
-    }
-
-    pub fn warn_of_stale_reads(&mut self, has_leader: bool, now_ns: u64) {
-        if let Some(warning) = self.stale_reads.take_warning(has_leader, now_ns) {
-            tracing::warn!("{warning}");
         }
     }
 
@@ -125,9 +115,8 @@ impl<C: Clock> Batcher<C> {
         self.retention.log_start().offset
     }
 
-    /// Publishes the committed rules and history to the other agents. Call this before they learn of the commit. `written_unix_ns` is the time of the
-    /// configuration's entry, or `None` for a checkpoint.
-    pub(in super::super) fn follow_archive_rules(&mut self, written_unix_ns: Option<u64>) {
+    /// Publishes the committed rules and history to the other agents. Call this before they learn of the commit.
+    pub(in super::super) fn follow_archive_rules(&mut self) {
         let committed = self.members.configurations().committed();
         self.archiving.counters.show(&committed);
         let Configuration { archive: rules, history, .. } = committed;
@@ -137,10 +126,6 @@ impl<C: Clock> Batcher<C> {
         }
         if rules != self.archiving.rules {
             self.cx.rings.archive_rules.set(&rules);
-            // A clock that is far behind could hide a late entry, so a negative age counts too.
-            let unix_ns = self.publishing.clock().unix_ns();
-            let age_ns = written_unix_ns.map_or(u64::MAX, |written_ns| unix_ns.abs_diff(written_ns));
-            self.archiving.stale_reads.note_rules(&rules, age_ns);
             self.archiving.rules = rules;
             self.archiving.aged.clear();
             self.tick_archive();
@@ -216,7 +201,7 @@ impl<C: Clock> Batcher<C> {
         if failure == Some(DiskErrorKind::Full) {
             self.cx.send_to_writer(LogCommand::FreeSpace);
         }
-        let Some(report) = report else { return };
+        let Some(report) = report.map(|report| self.with_late_parts(report)) else { return };
         let counters = &self.archiving.counters;
         counters.files.set(report.files);
         counters.bytes.set(report.bytes);
@@ -231,6 +216,20 @@ impl<C: Clock> Batcher<C> {
             if report.rules_index == self.archiving.rules.index { aged } else { Vec::new() };
         self.archiving.own = Some(report);
         self.retention.check_soon();
+    }
+
+    /// An erasure isn't complete while this node's files have late parts of a snapshot (`stream/late_parts.rs`).
+    pub fn with_late_parts(&self, report: ArchiveReport) -> ArchiveReport {
+        let erasures = &self.archiving.rules.erasures;
+        let is_gone = |erasure: &Erasure| {
+            self.publishing.producers().find_erased_end(erasure.before) <= report.first_stored
+        };
+        let first_left = erasures.get(erasures.partition_point(is_gone));
+        // For the other erasures, `first_stored` says that they aren't complete.
+        let late = first_left.filter(|erasure| erasure.before <= report.first_stored);
+        let clean_index =
+            late.map_or(report.clean_index, |erasure| report.clean_index.min(erasure.since.prev()));
+        ArchiveReport { clean_index, ..report }
     }
 
     /// Passes a peer's piece or request to the reader. Returns any other report to the caller.

@@ -15,7 +15,6 @@ mod exactly_once;
 mod ids;
 mod kafka;
 mod kept_rules;
-mod late_parts;
 mod leader_append_only;
 mod leader_completeness;
 mod leader_votes;
@@ -77,8 +76,6 @@ pub struct View<'a> {
     pub started_after_repair: bool,
     /// The last entry that a topic list contains.
     pub listed: LogIndex,
-    /// The applied entry, if an erasure after it would reach all snapshots of the tables.
-    pub without_late_parts: Option<LogIndex>,
     pub holdings: Holdings,
     /// As leader: the trim that is not applied yet, and for each retention setting the largest value of this node and the
     /// voters that it is connected to.
@@ -276,7 +273,6 @@ impl Invariants {
             Box::new(clock_steps::KnownClockSteps::default()),
             Box::new(term_starts::KnownTermStarts::default()),
             Box::new(service::Service),
-            Box::new(late_parts::LateParts::default()),
             Box::new(attempts::Attempts::default()),
             Box::new(readers::Readers::default()),
             Box::new(subscriptions::Subscriptions::default()),

@@ -129,8 +129,6 @@ pub struct SimNode {
     pub accept_loss: bool,
     /// Since its last start, its files were checked for the erasures up to this offset.
     pub checked_erasures: Offset,
-    /// The start of its log when its recycled files were last searched for dead letters.
-    pub checked_letters: Offset,
     /// All entries that the log writer ever received, by chain value, even after retention has deleted them.
     pub appended: BTreeMap<u64, Entry>,
     /// How often a file of its archive was damaged.
@@ -195,7 +193,6 @@ impl SimNode {
             serves_since_ns: 0,
             accept_loss: false,
             checked_erasures: Offset::ZERO,
-            checked_letters: Offset::ZERO,
             archive_damage: 0,
             appended: BTreeMap::from([(shape.first_entry().chain(), shape.first_entry())]),
             has_new_work: false,

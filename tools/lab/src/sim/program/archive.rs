@@ -61,6 +61,7 @@ pub fn erase_often(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     while machine.check().is_ok() && !machine.record.borrow().is_stopping {
         let offset = choose_offset(machine, cluster.archive_state()?.log_start.plus(50));
         erase(cluster, if machine.chance(100_000) { Erased::All } else { Erased::Offset(offset) })?;
+        super::erase::check_hidden(machine, cluster, ERASED_TOPIC, offset)?;
         machine.sleep(machine.between(0, 200) * NS_PER_MS);
     }
     Ok(())

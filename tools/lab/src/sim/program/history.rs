@@ -2,13 +2,15 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use super::erase::wait_until_applied;
 use super::machine::Machine;
 use crate::sim::invariants::FILLER as TABLE;
 use tercet::archive::Erased;
 use tercet::base::clock::NS_PER_MS;
-use tercet::entry::{FOREVER_NS, LETTER_OFFSET_ATTRIBUTE};
+use tercet::entry::FOREVER_NS;
+use tercet::ops::erase::Target;
 use tercet::protocol::archive::ArchiveChange;
-use tercet::{Cluster, Error, Event, StartAt};
+use tercet::{Cluster, Error, StartAt};
 
 const WAIT: Duration = Duration::from_millis(300);
 
@@ -25,7 +27,7 @@ fn wait_for_trim(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// Erases the delete of a kept row. Then it returns as a watcher, and as a consumer that still holds that event.
+/// Erases the delete of a kept row. It returns as a watcher before the trim, and after it.
 pub fn erase_row(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     cluster.change_archive(ArchiveChange::Keep { pattern: TABLE, age_ns: FOREVER_NS, may_delete: false })?;
     let mut table = cluster.table(TABLE)?;
@@ -33,19 +35,10 @@ pub fn erase_row(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let deleted_at = table.delete("ada")?;
     cluster.change_archive(ArchiveChange::erase(Erased::All.hash(TABLE)))?;
     table.put("bob", "guest")?;
+    wait_until_applied(machine, cluster, Target { topic: TABLE, erased: Erased::All })?;
+    watch_from(machine, cluster, deleted_at)?;
     wait_for_trim(machine, cluster)?;
     watch_from(machine, cluster, deleted_at)?;
-
-    let offset = deleted_at.to_string();
-    let attributes = [(LETTER_OFFSET_ATTRIBUTE, offset.as_bytes())];
-    let mut letter = Event::new("slow.dead-letter", "").with_attributes(&attributes);
-    letter.timestamp_unix_ns = Some(machine.now_ns());
-    let mut publisher = cluster.publisher("consumer")?;
-    publisher.send(letter)?;
-    publisher.flush()?;
-    // The file of the letter leaves the log a while after its trim. A further erasure would hide where it goes.
-    wait_for_trim(machine, cluster)?;
-    wait_for_trim(machine, cluster)?;
     machine.record.borrow_mut().checks += 1;
     Ok(())
 }

@@ -4,6 +4,7 @@ mod archive;
 mod cluster_id;
 mod consume;
 pub(super) mod draw;
+mod erase;
 mod gateway;
 mod history;
 mod kafka;
@@ -76,6 +77,8 @@ pub enum Kind {
     Historian,
     /// It erases rows, and then watches them.
     RowEraser,
+    /// It erases rows that a consumer has, and then searches for their data.
+    HeldRowEraser,
     /// It checks that reads by time fail at wrong clocks.
     ClockChecker,
     /// It names a cluster id in its list of servers.
@@ -344,6 +347,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::Eraser => (archive::erase_often(machine, &cluster), 100),
             Kind::Historian => (archive::read_history(machine, &cluster), 200),
             Kind::RowEraser => (history::erase_row(machine, &cluster), 100),
+            Kind::HeldRowEraser => (erase::erase_held_rows(machine, &cluster), 100),
             Kind::ClockChecker => (history::check_clock_steps(machine, &cluster), 100),
             Kind::IdChecker => (cluster_id::check(machine, &servers), 200),
             Kind::Watcher => (table::watch(machine, &cluster), 50),

@@ -99,8 +99,8 @@ impl Tap {
         match message {
             ClientMessage::Hello(hello) => self.purpose = hello.purpose,
             _ if record.outage.is_some_and(|outage| outage.hits(&message, now_ns)) => return false,
-            // Its groups have checks of their own.
-            _ if record.kind == Kind::Gateway => {}
+            // Their consumers have checks of their own.
+            _ if matches!(record.kind, Kind::Gateway | Kind::HeldRowEraser) => {}
             // Programs with different numbers share this consumer, and the invariant of the tables checks it.
             ClientMessage::OpenConsumer { .. } if matches!(record.kind, Kind::State { .. }) => {}
             ClientMessage::OpenConsumer { request_id, name, .. } => {
