@@ -7,6 +7,7 @@
 //! the log.
 
 mod archive;
+mod filter_groups;
 mod old_clock_steps;
 mod pace;
 mod search;

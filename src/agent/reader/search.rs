@@ -30,6 +30,13 @@ pub(super) struct MatchSpan {
     pub last: Offset,
 }
 
+impl MatchSpan {
+    pub fn with_row(span: Option<Self>, row: TopicRow) -> Self {
+        let known = span.unwrap_or(Self { first: row.first_offset, last: row.last_offset });
+        Self { first: known.first.min(row.first_offset), last: known.last.max(row.last_offset) }
+    }
+}
+
 struct CachedMatch {
     list: ListHeader,
     filter: TopicFilter,
@@ -242,7 +249,7 @@ impl<D: Disk> Search<'_, D> {
     }
 
     /// `None`: the list can't be used. `Some(None)`: no event of the list matches.
-    pub fn find_span(
+    fn find_span(
         &mut self,
         list: &ListHeader,
         filter: &TopicFilter,
@@ -254,10 +261,7 @@ impl<D: Disk> Search<'_, D> {
         let mut span: Option<MatchSpan> = None;
         let is_read = self.read_list(list, |topic, row| {
             if filter.selects(topic) {
-                let known = span.unwrap_or(MatchSpan { first: row.first_offset, last: row.last_offset });
-                let first = known.first.min(row.first_offset);
-                let last = known.last.max(row.last_offset);
-                span = Some(MatchSpan { first, last });
+                span = Some(MatchSpan::with_row(span, row));
             }
         })?;
         if is_read {
@@ -308,7 +312,7 @@ impl<D: Disk> Search<'_, D> {
     }
 
     /// Passes each topic of a list to `take`. Returns false if the list can't be used, so that the caller must read the log.
-    fn read_list(
+    pub fn read_list(
         &mut self,
         list: &ListHeader,
         take: impl FnMut(&str, TopicRow),

@@ -9,7 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use super::search::{STEPS_MAX, Search};
+use super::filter_groups::FilterGroups;
+use super::search::{MatchSpan, STEPS_MAX, Search};
 use crate::agent::rings::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{EntryView, EventView, Retry, consumer_of, partition_of, split_partition};
@@ -57,6 +58,14 @@ struct Scan<'a> {
 
 fn unfinished<'s, 'a>(scans: &'s mut [Scan<'a>]) -> impl Iterator<Item = &'s mut Scan<'a>> {
     scans.iter_mut().filter(|scan| scan.consumer.result == Waiting::Searching)
+}
+
+fn group_unfinished(scans: &[Scan<'_>], is_wanted: impl Fn(&Scan<'_>) -> bool) -> FilterGroups {
+    let wanted = scans
+        .iter()
+        .enumerate()
+        .filter(|(_, scan)| scan.consumer.result == Waiting::Searching && is_wanted(scan));
+    FilterGroups::new(wanted.map(|(place, scan)| (place, &scan.consumer.filter)))
 }
 
 impl<D: Disk> Search<'_, D> {
@@ -125,20 +134,23 @@ impl<D: Disk> Search<'_, D> {
         if let Some(list) =
             self.lists.find(first, self.request.upto).filter(|list| list.first_offset <= first)
         {
-            let mut covered =
-                unfinished(scans).filter(|scan| scan.listed_to < scan.next && scan.next < list.next_offset);
-            covered.try_for_each(|scan| self.skip_by_list(scan, &list))?;
-            drop(covered);
+            self.skip_by_list(scans, &list)?;
             if unfinished(scans).all(|scan| scan.next > first) {
                 return Ok(true);
             }
         }
 
         let log_start = self.log_start;
-        self.read_piece(first, |entry| {
-            scan_entry(entry, scans, log_start, log_time_ns);
-            unfinished(scans).next().is_some()
-        })
+        let mut groups = group_unfinished(scans, |_| true);
+        let mut left = unfinished(scans).count();
+        let mut read_to = first;
+        let has_more = self.read_piece(first, |entry| {
+            left -= scan_entry(entry, scans, &mut groups, log_start, log_time_ns);
+            read_to = entry.header().next_offset();
+            left > 0
+        })?;
+        unfinished(scans).for_each(|scan| scan.next = scan.next.max(read_to));
+        Ok(has_more)
     }
 
     fn scan_archive(&mut self, scan: &mut Scan<'_>, log_time_ns: u64) -> Result<(), ColdReadError> {
@@ -164,19 +176,33 @@ impl<D: Disk> Search<'_, D> {
         Ok(())
     }
 
-    fn skip_by_list(&mut self, scan: &mut Scan<'_>, list: &ListHeader) -> Result<(), ColdReadError> {
-        match self.find_span(list, &scan.consumer.filter)? {
-            Some(Some(span)) if span.last >= scan.next => {
-                scan.next = scan.next.max(span.first);
-                scan.listed_to = span.last;
-            }
-            // No further event of this list matches.
-            Some(_) => {
-                scan.next = list.next_offset;
+    /// Reads the list once for all scans that it can advance.
+    fn skip_by_list(&mut self, scans: &mut [Scan<'_>], list: &ListHeader) -> Result<(), ColdReadError> {
+        let mut groups =
+            group_unfinished(scans, |scan| scan.listed_to < scan.next && scan.next < list.next_offset);
+        if groups.groups.is_empty() {
+            return Ok(());
+        }
+        let mut spans = vec![None; groups.groups.len()];
+        let is_read = self.read_list(list, |topic, row| {
+            groups.visit_selecting(topic, |place, _| {
+                spans[place] = Some(MatchSpan::with_row(spans[place], row))
+            });
+        })?;
+        for (group, span) in groups.groups.iter().zip(spans) {
+            for place in &group.places {
+                let scan = &mut scans[*place];
                 scan.listed_to = list.next_offset.prev();
+                match span.filter(|span| span.last >= scan.next) {
+                    // The list can't be used, so its events must be read.
+                    _ if !is_read => {}
+                    Some(span) => {
+                        scan.next = scan.next.max(span.first);
+                        scan.listed_to = span.last;
+                    }
+                    None => scan.next = list.next_offset,
+                }
             }
-            // The list can't be used, so its events must be read.
-            None => scan.listed_to = list.next_offset.prev(),
         }
         Ok(())
     }
@@ -211,20 +237,34 @@ fn is_output_of(consumer: &SearchedConsumer, producer: &str, index: LogIndex) ->
     }
 }
 
-fn scan_entry(entry: &EntryView<'_>, scans: &mut [Scan<'_>], log_start: Offset, log_time_ns: u64) {
-    let Ok(events) = entry.events() else { return };
+/// Ends the scans for which an event of the entry waits, and returns their number.
+fn scan_entry(
+    entry: &EntryView<'_>,
+    scans: &mut [Scan<'_>],
+    groups: &mut FilterGroups,
+    log_start: Offset,
+    log_time_ns: u64,
+) -> usize {
+    let Ok(events) = entry.events() else { return 0 };
     // The age is at least 1, because the age zero stands for a consumer without waiting events.
     let age_ns = log_time_ns.saturating_sub(entry.header().log_time_ns).max(1);
+    let mut ended = 0;
     for (offset, event) in &events {
-        for Scan { consumer, next, .. } in unfinished(scans).filter(|scan| scan.next <= offset) {
-            let producer =
-                || events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
-            if is_waiting(consumer, entry.header().index, offset, &event, producer) {
-                consumer.result =
-                    if offset < log_start { Waiting::Unknown } else { Waiting::Since { age_ns } };
-            } else {
-                *next = offset.next();
-            }
-        }
+        let producer = || events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
+        groups.visit_selecting(event.topic, |_, group| {
+            group.places.retain(|place| {
+                let Scan { consumer, next, .. } = &mut scans[*place];
+                let is_found =
+                    *next <= offset && is_waiting(consumer, entry.header().index, offset, &event, producer);
+                if is_found {
+                    *next = offset;
+                    consumer.result =
+                        if offset < log_start { Waiting::Unknown } else { Waiting::Since { age_ns } };
+                    ended += 1;
+                }
+                !is_found
+            });
+        });
     }
+    ended
 }
