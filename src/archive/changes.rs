@@ -11,6 +11,7 @@
 //! at which its first offset last moved forward. The age `REMNANT_NS` marks a remnant, so each other rule has a greater one.
 
 use crate::base::ids::{LogIndex, Offset};
+use crate::base::text::shown;
 use crate::base::units::days_text;
 use crate::entry::{
     ArchiveRules, DEAD_LETTERS_PATTERN, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping, REMNANT_NS, Span,
@@ -46,7 +47,7 @@ pub fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> Result<
     if !is_keep_pattern(pattern) {
         return Err(format!(
             "bad pattern '{}': use a topic, a prefix that ends in '*', or '{DEAD_LETTERS_PATTERN}'",
-            pattern.escape_debug()
+            shown(pattern)
         ));
     }
     let known = find_rule(next, pattern).map(|at| &next.rules[at]).ok().filter(|rule| !rule.is_remnant());

@@ -1,15 +1,13 @@
 //! Quoting for the commands that messages suggest. Users paste these commands into a shell.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 
 /// Quotes a name or a path for a POSIX shell, if it needs that.
 pub fn shell_word(word: impl Display) -> String {
     let word = word.to_string();
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-./:".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        return word;
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    let quoted = shlex::Quoter::new().allow_nul(true).quote(&word);
+    quoted.map_or_else(|error| unreachable!("only a NUL byte can fail: {error}"), Cow::into_owned)
 }
 
 /// Quotes a name at the end of a command. Without `--`, a name such as `-t` would be an option.

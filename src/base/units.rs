@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::clock::{NS_PER_MS, NS_PER_S};
+use crate::base::text::shown;
 
 /// The text is not a duration or not a size.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -14,7 +15,7 @@ pub struct UnitError {
 
 impl fmt::Display for UnitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "'{}' is not {}", self.text, self.expected)
+        write!(f, "'{}' is not {}", shown(&self.text), self.expected)
     }
 }
 
@@ -153,26 +154,12 @@ pub fn age_text(age: Duration) -> String {
     }
 }
 
-/// A time in RFC 3339, to the second. The client is built without a library for dates.
+/// A time in RFC 3339, to the second.
 pub fn utc_text(time: SystemTime) -> String {
     let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    // The calendar repeats after 400 years, which have 146,097 days.
-    let mut year = 1970 + seconds / 86_400 / 146_097 * 400;
-    let mut day = seconds / 86_400 % 146_097;
-    let mut month = 1;
-    loop {
-        let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-        let days = [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31][month - 1];
-        if day < days {
-            let hour = seconds / 3600 % 24;
-            let minute = seconds / 60 % 60;
-            let second = seconds % 60;
-            return format!("{year}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}Z", day + 1);
-        }
-        year += u64::from(month == 12);
-        month = month % 12 + 1;
-        day -= days;
-    }
+    // RFC 3339 ends with the year 9999.
+    let time = UNIX_EPOCH + Duration::from_secs(seconds.min(253_402_300_799));
+    humantime::format_rfc3339_seconds(time).to_string()
 }
 
 /// A number with the words that fit it: `1 event is`, `2 events are`.

@@ -20,6 +20,7 @@ use clap::{CommandFactory, FromArgMatches};
 
 use self::commands::{Arguments, run_command};
 use self::terminal::{exit, interrupt, output};
+use crate::base::text::shown;
 use crate::log::{Disk, RealDisk};
 
 /// Runs the command that this process was started with.
@@ -73,7 +74,7 @@ fn refuse_arguments(error: &clap::Error, words: &[OsString]) -> ExitCode {
     output::print_stderr(format_args!(
         "tercet: nothing was done, because '{}' was taken for an option. If it is a name or a text, put the options first, and then \
          `--`. For the help, leave out the other arguments",
-        word.to_string_lossy().escape_debug()
+        shown(word.as_encoded_bytes())
     ));
     ExitCode::from(exit::USAGE)
 }

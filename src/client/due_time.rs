@@ -11,13 +11,15 @@ use super::error::warn::GivenWarnings;
 use super::publisher::event::Event;
 use super::system::{ns, unix_ns};
 use crate::base::limits::{ATTRIBUTES_COUNT_MAX, KEY_BYTES_MAX, TOPIC_BYTES_MAX};
+use crate::base::text::shown;
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, DueClock, KEY_ATTRIBUTE, LATER_PREFIX, ROW_ATTRIBUTE, RowChange, RowTime,
     UNNAMED_PREFIX, is_time_attribute, validate_topic,
 };
 
-/// A later time is a mistake, such as milliseconds in the place of seconds.
-const AHEAD_MAX: Duration = Duration::from_secs(36_525 * 86_400);
+/// A later time is a mistake, such as milliseconds in the place of seconds. In a duration, a year has 366 days.
+const AHEAD_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+
 /// When a row expires, or when a delayed event is due. A `Duration` and a `SystemTime` convert to it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum DueTime {
@@ -144,7 +146,7 @@ pub(crate) fn later_table(topic: &str) -> Result<String, Error> {
         () if topic.starts_with(LATER_PREFIX) => format!("leave out '{LATER_PREFIX}'"),
         () => return Ok([LATER_PREFIX, topic].concat()),
     };
-    Err(Error::BadName(format!("bad topic '{topic}' for a timer: {problem}")))
+    Err(Error::BadName(format!("bad topic '{}' for a timer: {problem}", shown(topic))))
 }
 
 pub(crate) fn check_timer_name(name: &[u8]) -> Result<(), Error> {

@@ -1,12 +1,14 @@
 //! The rules for the names of producers and consumers, which programs and administrators share.
 
 use super::error::Error;
+use crate::base::text::shown;
 use crate::entry::{DEAD_LETTER_SUFFIX, validate_name, validate_topic};
 
 pub(super) fn check_name(name: &str) -> Result<(), Error> {
     validate_name(name).map_err(|error| {
         Error::BadName(format!(
-            "bad producer name: '{name}': {error}; use 1 to 255 bytes without control characters"
+            "bad producer name: '{}': {error}; use 1 to 255 bytes without control characters",
+            shown(name)
         ))
     })
 }
@@ -16,15 +18,15 @@ pub(super) fn check_consumer_name(name: &str) -> Result<(), Error> {
     if let Some((consumer, _)) = name.rsplit_once('*').filter(|(_, number)| number.parse::<u32>().is_ok()) {
         return Err(Error::BadName(format!(
             "bad consumer name '{}': use '{}'. Its partitions 0 to 63 can only be shown and reset one by one",
-            name.escape_debug(),
-            consumer.escape_debug()
+            shown(name),
+            shown(consumer)
         )));
     }
     let is_valid = !name.is_empty() && validate_topic(&format!("{name}{DEAD_LETTER_SUFFIX}")).is_ok();
     is_valid.then_some(()).ok_or_else(|| {
         Error::BadName(format!(
             "bad consumer name '{}': use 1 to 243 bytes without spaces, control characters and '*'",
-            name.escape_debug()
+            shown(name)
         ))
     })
 }

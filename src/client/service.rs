@@ -17,6 +17,7 @@ use super::producer_name::check_consumer_name;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, NodeId, Offset};
 use crate::base::limits::QUERY_BYTES_MAX;
+use crate::base::text::shown;
 use crate::client::requests::question::Question;
 use crate::protocol::client::{ClientMessage, QueryOutcome, RequestErrorCode, ServerMessage};
 
@@ -63,7 +64,7 @@ pub(crate) fn check_service_name(name: &str) -> Result<(), Error> {
     check_consumer_name(name).map_err(|_| {
         Error::BadName(format!(
             "bad service name '{}': use 1 to 243 bytes without spaces, control characters and '*'",
-            name.escape_debug()
+            shown(name)
         ))
     })
 }

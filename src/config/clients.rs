@@ -4,6 +4,7 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use crate::base::text::shown;
 use crate::entry::{explain_foreign_wildcard, validate_name};
 use crate::stream::{ClientPermissions, Clients, TopicFilter};
 
@@ -24,7 +25,10 @@ pub fn parse_clients(text: &str) -> Result<Clients, String> {
         let start = name.span().start;
         let is_valid = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         if !name.get_ref().bytes().all(is_valid) {
-            let problem = format!("'{}' is no client: names have only a-z, 0-9 and '-'", name.get_ref());
+            let problem = format!(
+                "'{}' is no client: names have only a-z, 0-9 and '-'",
+                shown(name.get_ref().as_bytes())
+            );
             return Err(at(start, &problem));
         }
         let DeValue::Table(permissions) = permissions.get_ref() else {
@@ -34,7 +38,7 @@ pub fn parse_clients(text: &str) -> Result<Clients, String> {
             } else {
                 format!("write [{name}]")
             };
-            return Err(at(start, &format!("'{name}' is no table; {advice}")));
+            return Err(at(start, &format!("'{}' is no table; {advice}", shown(name.as_bytes()))));
         };
         let permissions =
             read_permissions(permissions).map_err(|Mistake { offset, problem }| at(offset, &problem))?;
@@ -86,7 +90,7 @@ fn read_permissions(table: &DeTable<'_>) -> Result<ClientPermissions, Mistake> {
             }
             other => {
                 let known = KEYS.map(|key| format!("`{key}`")).join(", ");
-                let problem = format!("unknown key `{other}`; known here: {known}");
+                let problem = format!("unknown key `{}`; known here: {known}", shown(other));
                 return Err(Mistake { offset: key.span().start, problem });
             }
         }

@@ -8,6 +8,7 @@ use toml::de::{DeTable, DeValue};
 use super::error::ConfigError;
 use super::raw::{Field, Fields, RawNode, RawSettings};
 use crate::base::settings::{RawValue, SECTIONS, TOP_ROWS};
+use crate::base::text::shown;
 
 /// The name and the text of the file.
 #[derive(Clone, Copy)]
@@ -72,7 +73,7 @@ impl<'a> File<'a> {
             [_] | [_, _] => format!("only {}", known.join(" or ")),
             _ => format!("one of {}", known.join(", ")),
         };
-        self.error(offset, &format!("unknown key `{key}`{table}; known here: {known}"))
+        self.error(offset, &format!("unknown key `{}`{table}; known here: {known}", shown(key)))
     }
 
     fn wrong_type(self, value: &Spanned<DeValue<'_>>, expected: &str) -> ConfigError {
@@ -94,7 +95,7 @@ impl<'a> File<'a> {
         let before = self.text.lines().take(self.line(offset) - 1).collect::<Vec<_>>().join("\n");
         let is_open = |quotes: &str| before.matches(quotes).count() % 2 == 1;
         let is_secret = written.contains("token") || is_open("\"\"\"") || is_open("'''");
-        let line = if is_secret { String::new() } else { format!(" (in '{written}')") };
+        let line = if is_secret { String::new() } else { format!(" (in '{}')", shown(written)) };
         self.error(offset, &format!("{message}{line}"))
     }
 

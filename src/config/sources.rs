@@ -7,19 +7,12 @@ use std::path::PathBuf;
 use super::error::ConfigError;
 use super::file::File;
 use super::raw::{Flag, RawSettings, VARIABLE_PREFIX, variable_name};
-use crate::base::foreign_formats::detect_foreign_format;
 use crate::base::settings::rows;
+use crate::base::text::as_text;
 
 /// Variables of the command line that are not settings.
-const OTHER_VARIABLES: [&str; 7] = [
-    "TERCET_LOG",
-    "TERCET_STDERR_TIMEOUT",
-    "TERCET_CONFIG",
-    "TERCET_SERVERS",
-    "TERCET_TLS_CERT",
-    "TERCET_TLS_KEY",
-    "TERCET_TLS_CA",
-];
+const OTHER_VARIABLES: [&str; 6] =
+    ["TERCET_LOG", "TERCET_CONFIG", "TERCET_SERVERS", "TERCET_TLS_CERT", "TERCET_TLS_KEY", "TERCET_TLS_CA"];
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -97,15 +90,8 @@ impl Sources {
             return Err(unreadable(format!("it has {bytes} bytes; the maximum is {FILE_BYTES_MAX}")));
         }
         let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
-        if let Some(format) = detect_foreign_format(&bytes) {
-            return Err(unreadable(format.to_string()));
-        }
-        let text = String::from_utf8(bytes).map_err(|error| {
-            let at = error.utf8_error().valid_up_to();
-            let line = 1 + error.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count();
-            unreadable(format!("line {line} is not UTF-8; save the file as UTF-8"))
-        })?;
-        Ok(Some(LoadedFile { name: file, text }))
+        let text = as_text(&bytes).map_err(|error| unreadable(format!("{error}; save the file as UTF-8")))?;
+        Ok(Some(LoadedFile { name: file, text: text.to_owned() }))
     }
 }
 

@@ -170,7 +170,6 @@ fn environment_sets_all_keys_except_nodes() {
         ("TERCET_LIMITS_CONNECTIONS_MAX", "99"),
         // Not settings. Kubernetes sets the last two for a service named `tercet`.
         ("TERCET_LOG", "debug"),
-        ("TERCET_STDERR_TIMEOUT", "1h"),
         ("TERCET_CONFIG", "x.toml"),
         ("TERCET_PORT", "tcp://10.0.0.1:9001"),
         ("TERCET_SERVICE_HOST", "10.0.0.1"),

@@ -10,9 +10,8 @@ use super::raw::{Field, RawNode, RawSettings};
 use crate::base::address::Address;
 use crate::base::ids::NodeId;
 use crate::base::limits::{NODE_ID_MAX, NODES_MAX};
-use crate::base::settings::{
-    Format, Integer, NodeAddresses, RawValue, SecuritySettings, Settings, Size, check_port, rows,
-};
+use crate::base::settings::{Format, Integer, NodeAddresses, RawValue, Settings, Size, check_port, rows};
+use crate::base::text::shown;
 
 type Checked<T> = Result<T, ConfigError>;
 
@@ -42,13 +41,12 @@ type Check = fn(&Settings, &RawValue) -> Result<(), String>;
 
 /// The checks that compare a key with other settings. A check runs only if its key is set. `node_id` must come first, because
 /// `check_http_port` panics if this node is not listed.
-const CHECKS: [(&str, Check); 8] = [
+const CHECKS: [(&str, Check); 7] = [
     ("node_id", check_node_id),
     ("http.listen", check_http_port),
     ("security.tls_key", check_tls_cert),
     ("security.tls_ca", check_tls_cert),
     ("security.clients", check_tls_cert),
-    ("security.allow_plaintext", check_tls_cert),
     ("log.retention_slack_age", check_retention_age),
     ("log.retention_bytes", |settings, value| {
         Size(settings.log.segment_bytes..=u64::MAX).read(value).map(|_: u64| ())
@@ -73,7 +71,7 @@ fn check_retention_age(settings: &Settings, _: &RawValue) -> Result<(), String> 
 fn check_tls_cert(settings: &Settings, _: &RawValue) -> Result<(), String> {
     let security = &settings.security;
     // A key that is only set to its default needs no certificate.
-    let is_used = *security != SecuritySettings::default();
+    let is_used = [&security.tls_key, &security.tls_ca, &security.clients].iter().any(|file| file.is_some());
     if is_used && security.tls_cert.is_none() {
         return Err("has no effect without security.tls_cert; set that too".to_owned());
     }
@@ -155,7 +153,7 @@ fn parse_node(
 /// An address to which others connect.
 fn parse_address(value: &RawValue) -> Result<Address, String> {
     let written = value.text()?;
-    let address: Address = written.parse().map_err(|error| format!("'{written}': {error}"))?;
+    let address: Address = written.parse().map_err(|error| format!("'{}': {error}", shown(written)))?;
     check_port(address.port())?;
     match address {
         Address::Ip(address) if address.ip().is_unspecified() => Err(format!(

@@ -8,6 +8,7 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::COUNTER_MAX;
 use crate::base::layout::layout;
 use crate::base::limits::{ID_RULES_MAX, IDS_TOTAL_MAX, TOPIC_BYTES_MAX};
+use crate::base::text::shown;
 
 /// The number of ids for which a new rule reserves space, unless its user gives one.
 const DEFAULT_RESERVE: u32 = 1_000_000;
@@ -108,10 +109,7 @@ impl IdRules {
         let Self { age_ns, total, ref rules } = *self;
         let reserved = self.reserved();
         Err(if let Some(rule) = rules.iter().find(|rule| !is_id_pattern(&rule.pattern)) {
-            format!(
-                "bad pattern '{}': use a topic, or a prefix that ends in `*`",
-                rule.pattern.escape_debug()
-            )
+            format!("bad pattern '{}': use a topic, or a prefix that ends in `*`", shown(&rule.pattern))
         } else if let Some(rule) = rules.iter().find(|rule| rule.age_ns == 0) {
             format!("'{}' has no rule yet; give it a time", rule.pattern)
         } else if age_ns > COUNTER_MAX || rules.iter().any(|rule| rule.age_ns > COUNTER_MAX) {

@@ -2,6 +2,7 @@
 //!
 //! `reader.rs` passes the received bytes to [`parse`]. The node's monitoring port and `tercet web` get the resulting [`Request`].
 
+use crate::base::text::shown;
 use std::borrow::Cow;
 
 /// The head of a request. All parts are text, because invalid bytes were refused or replaced.
@@ -137,8 +138,9 @@ impl Request {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             Some((percent_decode(name)?, percent_decode(value)?))
         };
-        let decoded =
-            parts.map(|part| decode(part).ok_or_else(|| format!("'{part}' is not percent-encoded UTF-8")));
+        let decoded = parts.map(|part| {
+            decode(part).ok_or_else(|| format!("'{}' is not percent-encoded UTF-8", shown(part)))
+        });
         decoded.collect()
     }
 
@@ -160,13 +162,14 @@ impl Request {
 /// A part of a path. Unlike in a query, `+` is no space.
 #[cfg(feature = "cli")]
 pub fn decode_path(part: &str) -> Result<String, String> {
-    percent_decode(&part.replace('+', "%2B")).ok_or_else(|| format!("'{part}' is not percent-encoded UTF-8"))
+    percent_decode(&part.replace('+', "%2B"))
+        .ok_or_else(|| format!("'{}' is not percent-encoded UTF-8", shown(part)))
 }
 
 /// Decodes a part that needn't be text.
 #[cfg(feature = "cli")]
 pub fn decode_path_bytes(part: &str) -> Result<Vec<u8>, String> {
-    decode_bytes(part).ok_or_else(|| format!("'{part}' is not percent-encoded; write % as %25"))
+    decode_bytes(part).ok_or_else(|| format!("'{}' is not percent-encoded; write % as %25", shown(part)))
 }
 
 fn percent_decode(text: &str) -> Option<String> {

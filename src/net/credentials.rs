@@ -27,8 +27,6 @@ use webpki::{KeyUsage, anchor_from_trusted_cert};
 
 use super::CredentialFiles;
 use crate::base::files::read_regular_file;
-use crate::base::foreign_formats::BYTE_ORDER_MARK;
-use crate::base::pem::{detect_non_pem_format, separate_sections};
 use crate::base::shell::shell_word;
 use crate::base::tls::{Certificate, Validity};
 
@@ -48,11 +46,8 @@ impl CredentialsError {
     }
 
     /// The file lacks something, or has it in another format.
-    fn missing(file: &Path, content: &[u8], wanted: &str) -> Self {
-        match detect_non_pem_format(content) {
-            Some(format) => Self::new(file, format),
-            None => Self::new(file, format_args!("it has no {wanted}")),
-        }
+    fn missing(file: &Path, wanted: &str) -> Self {
+        Self::new(file, format_args!("it has no {wanted} in the format PEM, as UTF-8 text"))
     }
 
     fn of_certificate(file: &Path, error: &webpki::Error) -> Self {
@@ -90,8 +85,6 @@ pub struct Credentials {
     validity_here: Validity,
     /// Lets `read_again` notice whether the files have changed.
     contents: FileContents,
-    /// Why a part of the files is ignored.
-    ignored: Option<CredentialsError>,
 }
 
 impl fmt::Debug for Credentials {
@@ -107,7 +100,7 @@ impl Credentials {
     /// # Errors
     /// A file can't be read, or has no certificate, no key or no CA; or the key belongs to another certificate.
     pub fn read(files: &CredentialFiles) -> Result<Self, CredentialsError> {
-        Self::from_contents(files, read_files(files)?)
+        Self::parse(files, read_files(files)?, &provider())
     }
 
     /// Reads the files again. `None`: they are unchanged.
@@ -119,7 +112,7 @@ impl Credentials {
         if contents == self.contents {
             return Ok(None);
         }
-        Self::from_contents(files, contents).map(Some)
+        Self::parse(files, contents, &provider()).map(Some)
     }
 
     /// This end's own certificate.
@@ -168,15 +161,13 @@ impl Credentials {
     #[must_use]
     pub fn list_risks(&self) -> Vec<String> {
         let Authorities { file, root_cas, .. } = &*self.authorities;
-        let ignored = self.ignored.as_ref();
-        let ignored = ignored.map(|error| format!("a part of {} is ignored: {}", error.file, error.text));
         let intermediate = root_cas.is_empty().then(|| {
             format!(
                 "{file} has an intermediate CA, but not its root CA. When the intermediate CA is replaced, nodes and clients \
                  will refuse each other; add the certificate of the root CA"
             )
         });
-        ignored.into_iter().chain(intermediate).collect()
+        intermediate.into_iter().collect()
     }
 
     /// Why others may refuse the own certificate.
@@ -191,24 +182,9 @@ impl Credentials {
         self.validity
     }
 
-    fn from_contents(files: &CredentialFiles, contents: FileContents) -> Result<Self, CredentialsError> {
-        let provider = provider();
-        let separated = FileContents {
-            cert: separate_sections(&contents.cert),
-            key: separate_sections(&contents.key),
-            ca: separate_sections(&contents.ca),
-        };
-        let parsed = Self::parse(files, &separated, &provider).or_else(|error| {
-            // A section that doesn't start a line is optional: a mistake in it must not stop a node that works without it.
-            let parsed = Self::parse(files, &contents, &provider).map_err(|_| error.clone())?;
-            Ok(Self { ignored: Some(error), ..parsed })
-        });
-        Ok(Self { contents, ..parsed? })
-    }
-
     pub(super) fn parse(
         files: &CredentialFiles,
-        contents: &FileContents,
+        contents: FileContents,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, CredentialsError> {
         let key = read_key(&files.key, &contents.key, provider)?;
@@ -273,9 +249,7 @@ impl Credentials {
             validity,
             validity_here,
             authorities: Arc::new(authorities),
-            // `from_contents` fills in these two fields.
-            contents: FileContents::default(),
-            ignored: None,
+            contents,
         })
     }
 }
@@ -305,7 +279,7 @@ fn configure(
 /// For a port whose clients have no certificates. The file has a key, its certificate, and perhaps intermediate ones.
 #[cfg(feature = "cli")]
 pub fn read_server_config(file: &Path) -> Result<ServerConfig, CredentialsError> {
-    let pem = separate_sections(&read_files(&file.to_owned().into())?.cert);
+    let pem = read_files(&file.to_owned().into())?.cert;
     let provider = provider();
     let key = read_key(file, &pem, &provider)?;
     let mut chain = read_certificates(file, &pem)?;
@@ -321,7 +295,7 @@ pub fn read_server_config(file: &Path) -> Result<ServerConfig, CredentialsError>
 fn read_certificates(file: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match found {
-        Ok(found) if found.is_empty() => Err(CredentialsError::missing(file, pem, "certificate")),
+        Ok(found) if found.is_empty() => Err(CredentialsError::missing(file, "certificate")),
         found => found.map_err(|_| CredentialsError::new(file, DAMAGED)),
     }
 }
@@ -339,7 +313,7 @@ fn read_key(
             );
             return Err(CredentialsError::new(file, text));
         }
-        Err(pem::Error::NoItemsFound) => return Err(CredentialsError::missing(file, pem, "private key")),
+        Err(pem::Error::NoItemsFound) => return Err(CredentialsError::missing(file, "private key")),
         key => key.map_err(|_| CredentialsError::new(file, DAMAGED))?,
     };
     let unsupported = "its private key does not work here; use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
@@ -375,10 +349,17 @@ pub(super) fn explain_certificate_error(error: &webpki::Error) -> String {
     text.to_owned()
 }
 
+/// Lets each section of a PEM file start a line. The parser would skip one that follows a byte order mark, or a joined file without a
+/// final newline.
+#[must_use]
+pub fn separate_sections(pem: &[u8]) -> String {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ")
+}
+
 /// The contents of the files with the certificate, the key and the CAs.
 pub(super) fn read_files(files: &CredentialFiles) -> Result<FileContents, CredentialsError> {
     let read = |file: &PathBuf| match read_regular_file(file) {
-        Ok(bytes) => Ok(bytes.strip_prefix(BYTE_ORDER_MARK).map(<[u8]>::to_vec).unwrap_or(bytes)),
+        Ok(bytes) => Ok(separate_sections(&bytes).into_bytes()),
         // The file is not regular. It can be the pipe of a command that joins several files.
         Err(error) if error.kind() == io::ErrorKind::Other => {
             let text = format!("{error}. Certificate, key and CA can be in three files");

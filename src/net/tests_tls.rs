@@ -125,7 +125,7 @@ fn bytes_arrive_in_order_while_keys_are_renewed() {
     let dir = tempfile::tempdir().unwrap();
     let read = |file: PathBuf| {
         let files = file.into();
-        Credentials::parse(&files, &read_files(&files).unwrap(), &provider).unwrap()
+        Credentials::parse(&files, read_files(&files).unwrap(), &provider).unwrap()
     };
     // Like the streams between nodes: only one end writes.
     let (mut server, mut client) =

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use thiserror::Error;
 
 use crate::base::limits::FILTERS_MAX;
+use crate::base::text::shown;
 use crate::entry::{EntryError, is_internal_topic, matches_prefix, strip_later, validate_topic};
 
 /// Selects one topic, all topics with a prefix, or all topics.
@@ -29,9 +30,9 @@ pub enum TopicFilter {
 pub enum FilterError {
     #[error("the topic filter is empty; use a topic, a prefix that ends in '*', or '*' for all topics")]
     Empty,
-    #[error("'{0}' is not a valid topic filter: '*' is allowed only at the end")]
+    #[error("'{}' is not a valid topic filter: '*' is allowed only at the end", shown(.0))]
     StarInside(String),
-    #[error("'{text}' is not a valid topic filter: {problem}")]
+    #[error("'{}' is not a valid topic filter: {problem}", shown(text))]
     Topic { text: String, problem: EntryError },
 }
 

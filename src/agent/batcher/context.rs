@@ -85,6 +85,15 @@ impl Context {
         code: RequestErrorCode,
         text: &str,
     ) {
+        // These answers are final, so clients don't repeat their requests.
+        if matches!(
+            code,
+            RequestErrorCode::NotAllowed
+                | RequestErrorCode::OtherKindOfName
+                | RequestErrorCode::BadProducerName
+        ) {
+            tracing::info!("refused a request: {text}");
+        }
         self.answer(connection, &ServerMessage::RequestError { request_id, code, text });
     }
 

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use crate::base::ids::NodeId;
 use crate::base::net::NetStream;
+use crate::base::text::shown;
 use crate::base::tls::Certificate;
 use crate::entry::{
     DEAD_LETTER_SUFFIX, EventView, ID_ATTRIBUTE, RETRIES_PREFIX, RETRY_SUFFIX, split_partition, strip_later,
@@ -310,24 +311,24 @@ impl User {
         self.label.split(' ').next().unwrap_or_default()
     }
 
-    /// Logs what somebody changes in the cluster.
+    /// Logs who asks for a change of the cluster. The batcher logs the outcome.
     pub(super) fn log_admin_request(&self, message: &ClientMessage<'_>) {
         let act = match message {
-            ClientMessage::DeleteProducer { name, .. } => format!("deletion of producer '{name}'"),
-            ClientMessage::DeleteConsumer { name, .. } => format!("deletion of consumer '{name}'"),
+            ClientMessage::DeleteProducer { name, .. } => format!("deletion of producer '{}'", shown(name)),
+            ClientMessage::DeleteConsumer { name, .. } => format!("deletion of consumer '{}'", shown(name)),
             ClientMessage::OpenConsumer {
                 name,
                 opening: Opening::Reset { .. } | Opening::Rewind { .. } | Opening::Rebind { .. },
                 ..
             } => {
-                format!("reset of consumer '{name}'")
+                format!("reset of consumer '{}'", shown(name))
             }
             ClientMessage::TransferLeadership { .. }
             | ClientMessage::ChangeMember { .. }
             | ClientMessage::AddMember { .. } => kind::name(message.kind()).to_owned(),
             _ => return,
         };
-        tracing::info!("{act} from {}", self.label);
+        tracing::info!("request for {act} from {}", self.label);
     }
 }
 

@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use super::Token;
+use crate::base::text::shown;
 use crate::base::units::{duration_text, parse_duration_ns, parse_size_bytes, size_text};
 
 const NAME_BYTES_MAX: usize = 255;
@@ -96,9 +97,11 @@ impl<T: TryFrom<u64> + Display> Format<T> for Integer {
     fn read(&self, value: &RawValue) -> Result<T, String> {
         let number: i64 = match value {
             RawValue::Integer(number) => *number,
-            RawValue::Text { text, in_file: false } => {
-                text.trim().replace('_', "").parse().map_err(|_| format!("'{text}' is not a whole number"))?
-            }
+            RawValue::Text { text, in_file: false } => text
+                .trim()
+                .replace('_', "")
+                .parse()
+                .map_err(|_| format!("'{}' is not a whole number", shown(text)))?,
             other => return Err(other.is_not("a whole number without quotes")),
         };
         check_range(number, number, &self.0, |limit| limit.to_string())
@@ -155,7 +158,7 @@ impl<T: Copy + PartialEq> Format<T> for OneOf<T> {
         let found = self.0.iter().find(|(name, _)| *name == written);
         found.map(|(_, value)| *value).ok_or_else(|| {
             let names: Vec<&str> = self.0.iter().map(|(name, _)| *name).collect();
-            format!("'{written}' is not one of {}", names.join(", "))
+            format!("'{}' is not one of {}", shown(written), names.join(", "))
         })
     }
 
@@ -236,9 +239,9 @@ pub struct ListenAddress;
 impl Format<SocketAddr> for ListenAddress {
     fn read(&self, value: &RawValue) -> Result<SocketAddr, String> {
         let written = value.text()?;
-        let address: SocketAddr = written
-            .parse()
-            .map_err(|_| format!("'{written}' is not an IP address with a port, such as 0.0.0.0:9001"))?;
+        let address: SocketAddr = written.parse().map_err(|_| {
+            format!("'{}' is not an IP address with a port, such as 0.0.0.0:9001", shown(written))
+        })?;
         check_port(address.port())?;
         Ok(address)
     }
@@ -273,7 +276,10 @@ impl Format<Vec<usize>> for Cores {
                 let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
                 let ranges: Option<Vec<_>> = parts.map(parse_core_range).collect();
                 let ranges = ranges.ok_or_else(|| {
-                    format!("'{text}' is not a list such as 2,3,4 or 2-4, of the cores 0 to {CORE_MAX}")
+                    format!(
+                        "'{}' is not a list such as 2,3,4 or 2-4, of the cores 0 to {CORE_MAX}",
+                        shown(text)
+                    )
                 })?;
                 ranges.into_iter().flatten().map(|core| core as i64).collect()
             }

@@ -10,6 +10,7 @@ use clap::Args;
 
 use super::parse_timeout;
 use crate::Cluster;
+use crate::base::text::shown;
 use crate::cli::terminal::exit::Failure;
 
 #[derive(Args, Clone, Default)]
@@ -65,6 +66,6 @@ pub fn check_topic(topic: &str) -> Result<(), Failure> {
     };
     Err(Failure::usage(format!(
         "bad --topic '{}': {why}; use 1 to 255 bytes without spaces, control characters or '*'",
-        topic.escape_debug()
+        shown(topic)
     )))
 }

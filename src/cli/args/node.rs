@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use crate::base::text::shown;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output::print_stderr;
 use crate::config::{Settings, Sources};
@@ -49,7 +50,7 @@ pub fn settings(options: &NodeOptions) -> Result<Settings, Failure> {
 pub fn explain_bad_dir_name(dir: &Path) -> Option<String> {
     let text = dir.to_string_lossy();
     if text.chars().any(char::is_control) {
-        return Some(format!("the directory '{}' has a control character in its name", text.escape_debug()));
+        return Some(format!("the directory '{}' has a control character in its name", shown(&*text)));
     }
     if text == "-" {
         return Some("'-' is not possible here, because this needs a directory; write its path".to_owned());

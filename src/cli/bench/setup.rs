@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use super::args::BenchOptions;
 use super::mix::Mix;
 use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
+use crate::base::text::shown;
 use crate::cli::local::cluster::{NodeCores, read_thread_settings};
 use crate::cli::local::cores::{Division, join_cores};
 use crate::cli::terminal::exit::Failure;
@@ -137,7 +138,7 @@ pub fn read_options(result: &Value) -> Value {
 /// The options of a result as flags, for example `--spin --nodes 1 --durability memory (threads: shared, spin)`.
 pub fn describe_options(result: &Value) -> String {
     let options = read_options(result);
-    let name = |value: &Value| value.as_str().map(|text| text.escape_debug().to_string());
+    let name = |value: &Value| value.as_str().map(shown);
     let cores = serde_json::from_value::<Vec<usize>>(options["node_cores"].clone()).ok();
     let threads = name(&options["node_threads"]["mode"]).zip(name(&options["node_threads"]["idle"]));
     let words = [

@@ -13,6 +13,7 @@ use crate::backup::{self, Backup, BackupError, Progress, RestorePlan, Restored, 
 use crate::base::document::Document;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::shell_word;
+use crate::base::text::shown;
 use crate::base::units::{counted, days_text};
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::node::{NodeOptions, check_new_dir, explain_bad_dir_name};
@@ -191,7 +192,7 @@ fn warn_of_missing_lists(cluster: &Cluster, first_known: Offset) {
         Ok(consumers) => consumers
             .into_iter()
             .find(|consumer| consumer.deleted_unread > 0 && consumer.position < Some(first_known.0))
-            .map(|consumer| format!("consumer '{}' needs", consumer.name.escape_debug())),
+            .map(|consumer| format!("consumer '{}' needs", shown(&consumer.name))),
         Err(_) => Some("consumers can need".to_owned()),
     };
     if let Some(affected) = affected {
@@ -292,13 +293,10 @@ fn describe_rules(rules: &RulesPlan, options: &RestoreOptions) -> Vec<String> {
     let input = options.input.display();
     let mut later = Vec::new();
     if !rules.changed_later.is_empty() {
-        let shown = rules
-            .changed_later
-            .iter()
-            .take(PATTERNS_MAX)
-            .map(|pattern| format!("'{}'", pattern.escape_debug()));
+        let patterns =
+            rules.changed_later.iter().take(PATTERNS_MAX).map(|pattern| format!("'{}'", shown(pattern)));
         let more = if rules.changed_later.len() > PATTERNS_MAX { " and more" } else { "" };
-        later.push(format!("the rules for {}{more} have changed", Vec::from_iter(shown).join(", ")));
+        later.push(format!("the rules for {}{more} have changed", Vec::from_iter(patterns).join(", ")));
     } else if rules.was_shortened_later {
         later.push("a rule was stopped or shortened".to_owned());
     }
@@ -321,7 +319,7 @@ fn describe_rules(rules: &RulesPlan, options: &RestoreOptions) -> Vec<String> {
         format!(
             "warning: {input} has already deleted archived events of '{}', so the new cluster keeps them only from offset {first} on. \
              For earlier ones, use an older backup",
-            pattern.escape_debug()
+            shown(pattern)
         )
     }));
     let describe_gap = |gap: &crate::entry::Span| {

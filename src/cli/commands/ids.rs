@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::Error;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::limits::IDS_TOTAL_MAX;
+use crate::base::text::shown;
 use crate::base::units::{age_text, days_text};
 use crate::cli::args::connect::{self, ClusterOptions};
 use crate::cli::args::parse_duration;
@@ -74,10 +75,7 @@ pub fn run(ids_options: &IdsOptions) -> Outcome {
     if let Some(pattern) = ids_options.topic.as_ref().filter(|_| ids_options.remove)
         && !cluster.list_ids()?.rules.iter().any(|rule| rule.pattern == **pattern)
     {
-        return Err(Failure::usage(format!(
-            "'{}' has no rule; `tercet ids` shows all",
-            pattern.escape_debug()
-        )));
+        return Err(Failure::usage(format!("'{}' has no rule; `tercet ids` shows all", shown(pattern))));
     }
     let change = ids_options.to_change();
     change.map_or(Ok(()), |change| cluster.change_ids(change))?;

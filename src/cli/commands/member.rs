@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::base::limits::NODE_ID_MAX;
+use crate::base::text::shown;
 use crate::base::units::counted;
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::parse_timeout;
@@ -164,7 +165,7 @@ fn warn_of_missing_lists(cluster: &Cluster, members: &Members) {
         Ok(Some(name)) => output::print_stderr(format_args!(
             "warning: the leader doesn't know the topics of old deleted events, so consumers such as '{}' can stop, and Kafka groups \
              can skip new records; for each one that has missed nothing, run `tercet consumer reset NAME --to earliest`",
-            name.escape_debug()
+            shown(name)
         )),
         Err(error) => output::print_stderr(format_args!(
             "warning: cannot check whether all consumers can continue ({error}); run `tercet consumer list`"

@@ -63,7 +63,7 @@ use self::transfer::TransferOptions;
 use super::ExtendNode;
 use super::bench::args::BenchOptions;
 use super::terminal::exit::Outcome;
-use super::terminal::output::set_awaits_stderr;
+use super::terminal::output::stop_blocking_on_stderr;
 use super::web::WebOptions;
 use crate::log::Disk;
 
@@ -178,7 +178,9 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
     let is_server =
         matches!(command, Command::Dev(_) | Command::Node(_) | Command::Web(_) | Command::Kafka(_));
     let is_lock = matches!(command, Command::Lock(_) | Command::LockGuard(_));
-    set_awaits_stderr(!is_server && !is_lock);
+    if is_server || is_lock {
+        stop_blocking_on_stderr();
+    }
 
     match command {
         Command::Demo(options) => demo::run(&options),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use crate::base::text::{escape, shown};
 use crate::base::units::age_text;
 use crate::cli::args::connect::{self, ClusterOptions};
 use crate::cli::health::lists::{producer_json, producers_json};
@@ -58,7 +59,7 @@ fn delete(options: &ProducerDeleteOptions) -> Outcome {
     if options.cluster.json {
         output::print_json(&producer_json(&deleted))?;
     } else {
-        let name = deleted.name.escape_debug();
+        let name = shown(&deleted.name);
         let next = deleted.next_sequence;
         output::print_stdout(format_args!("producer '{name}' is deleted; its next sequence was {next}\n"))?;
     }
@@ -68,10 +69,5 @@ fn delete(options: &ProducerDeleteOptions) -> Outcome {
 fn to_cells(producer: &Producer) -> Vec<String> {
     let state = if producer.is_active { "active" } else { "expired" };
     let state = if producer.is_anonymous { format!("{state}, anonymous") } else { state.to_owned() };
-    vec![
-        producer.name.escape_debug().to_string(),
-        producer.next_sequence.to_string(),
-        age_text(producer.idle),
-        state,
-    ]
+    vec![escape(&producer.name), producer.next_sequence.to_string(), age_text(producer.idle), state]
 }

@@ -169,7 +169,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let has_warned = options.warn_of_past_time();
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet publish", options.timeout)?;
     let fields = options.to_fields(&cluster);
-    let rules = options.to_input_rules(&fields);
+    let rules = options.to_input_rules();
     let source = open_input(&options.input)?;
     let source = if options.name.is_some() { read_only_line(source, rules)? } else { source };
     let ack_log = AckLog::create(options.ack_log.as_deref(), &options.input)?;
@@ -290,14 +290,9 @@ impl PublishOptions {
         }
     }
 
-    /// How the input is split into lines, and which lines are valid.
-    fn to_input_rules(&self, fields: &Fields) -> Rules {
-        Rules {
-            is_raw: self.raw,
-            is_json: self.is_json(),
-            needs_objects: self.is_json() || fields.are_used(),
-            needs_newline: self.complete_lines,
-        }
+    /// How the input is split into lines.
+    fn to_input_rules(&self) -> Rules {
+        Rules { is_raw: self.raw, is_json: self.is_json(), needs_newline: self.complete_lines }
     }
 
     /// Whether each line is an event in JSON. Without a topic, the input of `--json` has the format of its counterpart,

@@ -8,9 +8,10 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::json;
 
+use crate::base::text::{escape, shown};
 use crate::base::units::{age_text, utc_text};
 use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::events::rows::{escape, timers_json};
+use crate::cli::events::rows::timers_json;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
@@ -87,7 +88,7 @@ fn cancel(topic: &str, name: &[u8], options: &ClusterOptions) -> Result<(), Fail
     )?;
     let cancel = || Ok(connect(options)?.cancel(topic, name)?);
     let is_cancelled = cancel().map_err(reserve_code_1)?;
-    let name = escape(name);
+    let name = shown(name);
     if options.json {
         output::print_json(&json!({ "cancelled": is_cancelled }))?;
     } else if is_cancelled {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use indicatif::ProgressBar;
 
 use super::ack_log::AckLog;
+use crate::base::shell::shell_word;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{Failure, INTERRUPTED, USAGE};
 use crate::cli::terminal::interrupt::Interrupt;
@@ -213,8 +214,12 @@ impl Ended<'_> {
             InputEnd::NoEvent { line: 1, .. } if self.topic.is_empty() => {
                 format!("{ending}; {how_to_continue}. If the input has plain lines, add --topic")
             }
-            InputEnd::Foreign(_) => format!("{ending}. To publish its bytes as they are, use --raw"),
-            InputEnd::NoObjects(_) | InputEnd::AllSkipped(_) => ending.to_string(),
+            InputEnd::NotText(_) => {
+                format!(
+                    "{ending}; {how_to_continue}. Convert the input, or use `publish --raw` to publish any bytes"
+                )
+            }
+            InputEnd::AllSkipped(_) => ending.to_string(),
             InputEnd::NoField { line: 2.., flag: "key", .. } => {
                 format!("{ending}; {how_to_continue}. To skip such lines, use --skip-bad-keys")
             }
@@ -234,7 +239,7 @@ impl Ended<'_> {
             Some(name) => {
                 format!(
                     "line {line} on with --producer {} --first-sequence {}",
-                    quote(name),
+                    shell_word(name),
                     self.lines.first_sequence + acknowledged
                 )
             }
@@ -261,11 +266,6 @@ impl Ended<'_> {
             None => String::new(),
         }
     }
-}
-
-/// A text as one word of a shell command.
-fn quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Says how to publish the lines after the line with the number `line`. The user can repeat that when the file has grown.

@@ -5,10 +5,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use time::{Date, Month};
-use toml::value::Datetime;
+use time::OffsetDateTime;
+use time::format_description::well_known::{Iso8601, Rfc3339};
 
 use crate::base::ids::{COUNTER_MAX, ClusterId, LogIndex, Offset};
+use crate::base::text::shown;
 use crate::base::units::parse_duration_ns;
 use crate::cli::terminal::exit::Failure;
 use crate::entry::Passing;
@@ -67,7 +68,7 @@ impl ReadFrom {
                 "use earliest, latest, an offset from 1, or a time such as 2026-12-17T06:00:00Z, -10m or @1797487200"
                     .to_owned()
             });
-            Failure::usage(format!("bad {option} '{}': {advice}", text.escape_debug()))
+            Failure::usage(format!("bad {option} '{}': {advice}", shown(text)))
         })
     }
 
@@ -103,8 +104,8 @@ pub fn parse_due_time(text: &str) -> Result<SystemTime, String> {
     crate::DueTime::At(time).check(now_ns).map(|_| time).map_err(|error| error.to_string())
 }
 
-/// Parses a time in RFC 3339 or as `date` prints it, a Unix time after `@`, or an age such as `-10m`. The error has advice for the wrong
-/// part. `Err(None)`: there is no specific advice, so the caller lists the formats that it accepts.
+/// Parses a time in RFC 3339 or ISO 8601, a Unix time after `@`, or an age such as `-10m`. The error has advice.
+/// `Err(None)`: there is no specific advice, so the caller lists the formats that it accepts.
 pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
     if let Some(ago) = text.strip_prefix('-') {
         return SystemTime::now().checked_sub(parse_ago(ago)?).ok_or(None);
@@ -126,33 +127,15 @@ pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
         return Err((number > BEYOND_MAX).then(|| format!("for a time, use {}", unix_time_text(number))));
     }
 
-    let (date_text, rest) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
-    let Some(date) = parse_date(date_text) else {
-        return Err(date_text
-            .contains('-')
-            .then(|| format!("'{date_text}' is no date; write it as 2026-12-17")));
-    };
-    if rest.is_empty() {
-        return Err(Some("add the time of day and the time zone, as in 2026-12-17T06:00:00Z".to_owned()));
+    let parsed =
+        OffsetDateTime::parse(text, &Rfc3339).or_else(|_| OffsetDateTime::parse(text, &Iso8601::PARSING));
+    match parsed {
+        Ok(time) if time.unix_timestamp() < 0 => Err(Some("use a time from 1970 on".to_owned())),
+        Ok(time) => Ok(time.into()),
+        Err(_) => Err(text.contains('-').then(|| {
+            "write the date, the time of day and the time zone, as in 2026-12-17T06:00:00+01:00; in a URL, write + as %2B".to_owned()
+        })),
     }
-
-    // `U` is the beginning of `UTC`.
-    let (time_text, zone) = rest.split_at(rest.find(['Z', 'z', 'U', '+', '-']).unwrap_or(rest.len()));
-    let time_text = time_text.trim_end();
-    // `date -Iminutes` omits the seconds. The TOML parser below needs a point where `date -Ins` prints a comma.
-    let seconds = if time_text.len() == "06:00".len() { ":00" } else { "" };
-    let Ok(Datetime { date: None, time: Some(time), .. }) =
-        format!("{}{seconds}", time_text.replace(',', ".")).parse()
-    else {
-        return Err(Some(format!("'{time_text}' is no time of day; write it as 06:00:00")));
-    };
-
-    let zone_minutes = parse_zone(zone)?;
-    let minutes = i64::from(time.hour) * 60 + i64::from(time.minute) - zone_minutes;
-    let seconds =
-        u64::try_from(date.midnight().as_utc().unix_timestamp() + minutes * 60 + i64::from(time.second));
-    let seconds = seconds.map_err(|_| Some("use a time from 1970 on".to_owned()))?;
-    Ok(UNIX_EPOCH + Duration::new(seconds, time.nanosecond))
 }
 
 fn parse_ago(text: &str) -> Result<Duration, Option<String>> {
@@ -181,37 +164,6 @@ fn unix_time_text(number: u64) -> String {
     };
     let scale = 10_u64.pow(decimals);
     format!("@{}.{:0width$}", number / scale, number % scale, width = decimals as usize)
-}
-
-/// The minutes that a time zone is ahead of UTC: `Z`, `+01:00`, `+0100` or `+01`.
-fn parse_zone(text: &str) -> Result<i64, Option<String>> {
-    let minutes = |text: &str| {
-        let (hours, minutes) = text.split_at_checked(2)?;
-        let minutes = minutes.strip_prefix(':').unwrap_or(minutes);
-        let is_valid = |text: &str| text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_digit());
-        if !is_valid(hours) || !(minutes.is_empty() || is_valid(minutes)) {
-            return None;
-        }
-        let hours: i64 = hours.parse().ok()?;
-        let minutes: i64 = minutes.parse().unwrap_or(0);
-        (hours < 24 && minutes < 60).then_some(hours * 60 + minutes)
-    };
-    let found = match text.split_at_checked(1) {
-        None => {
-            let examples = "2026-12-17T06:00:00Z or 2026-12-17T06:00:00+01:00";
-            return Err(Some(format!("add the time zone, as in {examples}")));
-        }
-        Some(("Z" | "z", "") | ("U", "TC")) => Some(0),
-        Some(("+", ahead)) => minutes(ahead),
-        Some(("-", behind)) => minutes(behind).map(|minutes| -minutes),
-        Some(_) => None,
-    };
-    found.ok_or_else(|| Some(format!("'{text}' is no time zone; write it as Z or +01:00")))
-}
-
-fn parse_date(text: &str) -> Option<Date> {
-    let Ok(Datetime { date: Some(date), time: None, .. }) = text.parse() else { return None };
-    Date::from_calendar_date(date.year.into(), Month::try_from(date.month).ok()?, date.day).ok()
 }
 
 #[cfg(test)]
@@ -251,13 +203,11 @@ mod tests {
             assert!(!failure.line.contains('\n'), "{bad}");
         }
         for (incomplete, advice) in [
-            ("2026-12-17", "add the time of day and the time zone"),
-            ("2026-12-17T06:00:00", "add the time zone"),
+            ("2026-12-17", "the time of day and the time zone"),
+            ("2026-12-17T06:00:00", "the time zone"),
+            ("2026-12-17T06:00:00 01:00", "%2B"),
             ("1960-01-01T00:00:00Z", "from 1970"),
-            ("2026-13-17T06:00:00Z", "'2026-13-17' is no date"),
-            ("2026-12-17T24:00:00Z", "'24:00:00' is no time of day"),
-            ("2026-12-17T06:00:00+1", "'+1' is no time zone"),
-            ("2026-12-17T06:00:00CET", "'06:00:00CET' is no time of day"),
+            ("2026-13-17T06:00:00Z", "write the date"),
             ("-1h5x", "'1h5x' is not a duration"),
             ("@now", "@1797487200"),
             ("@1797987600000", "use seconds: @1797987600.000"),
@@ -274,14 +224,9 @@ mod tests {
         assert_eq!(seconds("2000-02-29T23:59:59.5Z"), 951_868_799.5);
         assert_eq!(seconds("2026-12-17T06:00:00+02:00"), 1_797_480_000.0);
         assert_eq!(seconds("2100-03-01T00:00:00-01:30"), 4_107_547_800.0);
-        for same in [
-            "2026-12-17T06:00:00+0200",
-            "2026-12-17 06:00+02",
-            "2026-12-17 06:00:00 +0200",
-            "2026-12-17 04:00 UTC",
-            "@1797480000",
-            "2026-12-17T04:00:00,0Z",
-        ] {
+        for same in
+            ["2026-12-17T06:00+02", "2026-12-17 06:00:00+02:00", "@1797480000", "2026-12-17T04:00:00,0Z"]
+        {
             assert_eq!(seconds(same), 1_797_480_000.0, "{same}");
         }
         assert_eq!(seconds("2026-12-17T06:00:00,250000000+02:00"), 1_797_480_000.25);

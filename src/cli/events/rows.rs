@@ -6,7 +6,6 @@
 use data_encoding::BASE64;
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::print::attributes_json;
@@ -168,27 +167,4 @@ pub fn timers_json(timers: &[Timer], count: usize) -> Value {
         object
     };
     json!({ "timers": timers.iter().take(count).map(each).collect::<Vec<_>>(), "has_more": timers.len() > count })
-}
-
-/// See [`write_escaped`].
-pub fn escape(bytes: &[u8]) -> String {
-    let mut shown = Vec::new();
-    // Writing to memory cannot fail.
-    let _ = write_escaped(&mut shown, bytes);
-    String::from_utf8_lossy(&shown).into_owned()
-}
-
-/// Escapes control characters, backslashes and invalid UTF-8. So the text stays in one column of one line, and can't control a terminal.
-pub fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) -> io::Result<()> {
-    for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            // U+2028 and U+2029 are Unicode's line and paragraph separators, which `is_control` doesn't cover.
-            match letter.is_control() || matches!(letter, '\\' | '\u{2028}' | '\u{2029}') {
-                true => write!(out, "{}", letter.escape_debug())?,
-                false => out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
-            }
-        }
-        chunk.invalid().iter().try_for_each(|byte| write!(out, "\\x{byte:02x}"))?;
-    }
-    Ok(())
 }

@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::process::ExitCode;
 
-use super::output::{is_broken_pipe, print_stderr};
+use super::output::print_stderr;
 use crate::ErrorKind;
 use crate::backup::BackupError;
 
@@ -38,11 +38,7 @@ pub fn report_argument_error(error: &clap::Error) -> ExitCode {
     );
     if is_help {
         // Scripts call `--version` to see whether the program exists, so a lost text doesn't change the exit code.
-        if let Err(cause) = error.print()
-            && !is_broken_pipe(&cause)
-        {
-            print_stderr(format_args!("warning: cannot print the help or the version: {cause}"));
-        }
+        let _ = error.print();
         return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
     }
     print_stderr(format_args!("tercet: {}; see --help", one_line(&error.render().to_string())));

@@ -18,7 +18,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
 use super::exit::{Failure, INTERRUPTED};
-use super::output::{exit_after_stderr, print_stderr, set_awaits_stderr};
+use super::output::{exit_after_stderr, print_stderr, stop_blocking_on_stderr};
 use crate::Waker;
 
 /// How long a command may run after the first signal.
@@ -77,6 +77,7 @@ pub fn wait_for_second(mut signals: Signals) -> bool {
 pub fn exit_at_second(signals: Signals) {
     std::thread::spawn(move || {
         if wait_for_second(signals) {
+            stop_blocking_on_stderr();
             print_stderr("tercet: second signal; stopped without waiting for events in flight");
             exit_after_stderr(INTERRUPTED);
         }
@@ -105,7 +106,7 @@ impl Interrupt {
             if signals.forever().next().is_none() {
                 return;
             }
-            set_awaits_stderr(false);
+            stop_blocking_on_stderr();
             own.set();
             std::thread::spawn(move || {
                 std::thread::sleep(grace);

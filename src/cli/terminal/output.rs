@@ -19,8 +19,7 @@ use socket2::{Domain, SockRef};
 pub use super::inherited::was_stdout_closed;
 use super::json::to_json_line;
 pub use super::log_lines::{
-    exit_after_stderr, finish_stderr, flush_stderr_before_output, init_logging, print_stderr,
-    set_awaits_stderr,
+    exit_after_stderr, finish_stderr, init_logging, print_stderr, stop_blocking_on_stderr,
 };
 pub use super::streams::{Stdin, Stdout};
 

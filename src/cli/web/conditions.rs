@@ -4,6 +4,7 @@
 //! row.
 
 use super::error::WebError;
+use crate::base::text::shown;
 use crate::http::Request;
 
 pub struct Conditions {
@@ -25,7 +26,7 @@ impl Conditions {
             let lines = Vec::from_iter(request.headers(&lower));
             let text = lines.join(",");
             let bad = || {
-                let text = text.escape_debug();
+                let text = shown(&text);
                 WebError::bad_input(format!("bad {name} '{text}': use *, or offsets in quotes, as in \"17\""))
             };
             (!lines.is_empty()).then(|| Tags::parse(&text, counts_weak).ok_or_else(bad)).transpose()

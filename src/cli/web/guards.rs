@@ -15,6 +15,7 @@ use data_encoding::BASE64;
 
 use super::WebOptions;
 use super::error::WebError;
+use crate::base::text::shown;
 use crate::cli::terminal::exit::Failure;
 use crate::http::{Exchange, Request};
 
@@ -92,7 +93,7 @@ impl Guards {
         {
             return Ok(host);
         }
-        let name = name.escape_debug();
+        let name = shown(name);
         Err(WebError::forbidden(format!(
             "host '{name}' is not allowed; start tercet web with --allow-origin https://{name}"
         )))
@@ -128,7 +129,7 @@ fn check_same_origin(request: &Request, host: &str, origin: Option<&str>) -> Res
     if is_same {
         return Ok(());
     }
-    let origin = origin.unwrap_or("another page").escape_debug();
+    let origin = shown(origin.unwrap_or("another page"));
     Err(WebError::forbidden(format!(
         "{origin} may not change anything here; to trust it, start tercet web with --allow-origin"
     )))

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use super::error::WebError;
 use crate::DueTime;
+use crate::base::text::shown;
 use crate::cli::args::parse_delay;
 use crate::cli::events::place::parse_due_time;
 use crate::http::Request;
@@ -28,8 +29,7 @@ impl Parameters {
     }
 
     pub fn take_number<N: FromStr>(&mut self, name: &str) -> Result<Option<N>, WebError> {
-        let bad =
-            |text: String| WebError::bad_input(format!("bad {name} '{}': use a number", text.escape_debug()));
+        let bad = |text: String| WebError::bad_input(format!("bad {name} '{}': use a number", shown(text)));
         self.take(name).map(|text| text.parse().map_err(|_| bad(text))).transpose()
     }
 
@@ -43,7 +43,7 @@ impl Parameters {
             Some("false") => Ok(false),
             Some("true") => Ok(true),
             Some(text) => {
-                let text = text.escape_debug();
+                let text = shown(text);
                 Err(WebError::bad_input(format!("bad {name} '{text}': use true or false")))
             }
         }
@@ -54,7 +54,7 @@ impl Parameters {
         match self.unread.first() {
             None => Ok(()),
             Some((name, _)) => {
-                let name = name.escape_debug();
+                let name = shown(name);
                 Err(WebError::bad_input(format!("parameter '{name}' is unknown here, or given twice")))
             }
         }

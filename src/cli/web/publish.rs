@@ -17,6 +17,7 @@ use super::publishers::{NamedPublisher, Publishers};
 use super::source::Source;
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
+use crate::base::text::shown;
 use crate::base::units::counted;
 use crate::cli::events::rows::{explain_instant_expiry, explain_overdue_event};
 use crate::client::explain_direct_write;
@@ -73,9 +74,8 @@ impl Options {
             ));
         }
         if !topic.is_empty() {
-            validate_topic(&topic).map_err(|rule| {
-                WebError::bad_input(format!("bad topic '{}': {rule}", topic.escape_debug()))
-            })?;
+            validate_topic(&topic)
+                .map_err(|rule| WebError::bad_input(format!("bad topic '{}': {rule}", shown(&topic))))?;
         }
         if !has_lines && id.is_some() {
             return Err(WebError::bad_input(
@@ -253,7 +253,7 @@ fn run_engine(
     };
 
     let is_json = topic.is_empty();
-    let rules = Rules { is_json, needs_objects: is_json || fields.are_used(), ..Rules::default() };
+    let rules = Rules { is_json, ..Rules::default() };
     let (lines, mut shares) = Lines::new(body, &publishers.budget, rules);
     let input = Input::spawn_for(lines, rules, publisher);
     let job = Job { topic, is_json, fields, keeps_first: options.keeps_first, ..Job::default() };

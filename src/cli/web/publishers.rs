@@ -20,6 +20,7 @@ use super::error::WebError;
 use super::source::Source;
 use super::upload::Budgets;
 use crate::base::limits::ABANDONED_AFTER_NS;
+use crate::base::text::shown;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::client::{Lease, Pool};
 use crate::entry::ID_ATTRIBUTE;
@@ -104,7 +105,7 @@ impl Publishers {
     /// an earlier request has left in it, if any.
     pub fn lease(&self, name: &str) -> Result<Lease<'_, String, NamedPublisher>, WebError> {
         self.named.lease(name.to_owned(), BUSY_TIMEOUT).ok_or_else(|| {
-            let text = format!("another request of producer '{}' is not finished", name.escape_debug());
+            let text = format!("another request of producer '{}' is not finished", shown(name));
             WebError::unavailable(text)
         })
     }

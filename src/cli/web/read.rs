@@ -22,6 +22,7 @@ use super::error::{STOPS, WebError};
 use super::parameters::Parameters;
 use super::search::search;
 use super::selection::{Selection, add_warning, add_warnings};
+use crate::base::text::shown;
 use crate::cli::events::place::{Bookmark, parse_end_time};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output::print_stderr;
@@ -206,7 +207,7 @@ pub fn read(
     let last_id = exchange.request.header("last-event-id").filter(|id| accepted && !id.is_empty());
     let last_id = last_id.map(|id| ReadFrom::parse("Last-Event-ID", id)).transpose()?;
     let until = parameters.take("until_time").map(|text| {
-        let bad = |error| WebError::bad_input(format!("bad until_time '{}': {error}", text.escape_debug()));
+        let bad = |error| WebError::bad_input(format!("bad until_time '{}': {error}", shown(&text)));
         parse_end_time(&text).map_err(bad)
     });
     let time = until.transpose()?;

@@ -5,6 +5,7 @@
 use super::error::{OTHER_EVENT, WebError};
 use super::parameters::Parameters;
 use crate::Error;
+use crate::base::text::shown;
 use crate::client::describe_reused_sequences;
 
 /// The producer of a request, and the sequence of its first event.
@@ -22,7 +23,7 @@ impl Source {
             (None, Some(_)) => Err(WebError::bad_input("a sequence needs a producer")),
             (Some(name), None) => Err(WebError::bad_input(format!(
                 "producer '{}' needs a sequence: the number of its first event in this request",
-                name.escape_debug()
+                shown(name)
             ))),
         }
     }
@@ -30,7 +31,7 @@ impl Source {
     /// The error for a request that would skip sequences. `next` is the sequence that the cluster expects.
     pub fn explain_gap(&self, next: u64) -> WebError {
         let Self { name, sequence } = self;
-        let name = name.escape_debug();
+        let name = shown(name);
         WebError::wrong_sequence(format!(
             "producer '{name}' can't continue at sequence {sequence}; its next sequence is {next}"
         ))

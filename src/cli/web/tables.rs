@@ -16,6 +16,7 @@ use super::read::{Permit, Semaphore};
 use super::upload::{Budgets, read_body};
 use super::{JSON, TIMEOUT};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::base::text::shown;
 use crate::cli::events::rows::{explain_instant_expiry, to_ms};
 use crate::cli::terminal::json::to_json_line;
 use crate::client::check_table_name;
@@ -260,5 +261,5 @@ fn add_tag(exchange: &mut Exchange, offset: u64) {
 
 fn describe(table: &str, key: &[u8], offset: Option<u64>) -> String {
     let state = offset.map_or_else(|| "no row".to_owned(), |offset| format!("the offset {offset}"));
-    format!("the key '{}' of the table '{table}' has {state}", String::from_utf8_lossy(key).escape_debug())
+    format!("the key '{}' of the table '{table}' has {state}", shown(key))
 }

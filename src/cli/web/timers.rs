@@ -9,7 +9,8 @@ use super::conditions::Conditions;
 use super::error::{WebError, add_warning};
 use super::parameters::Parameters;
 use super::tables::Tables;
-use crate::cli::events::rows::{escape, timers_json};
+use crate::base::text::shown;
+use crate::cli::events::rows::timers_json;
 use crate::http::Request;
 
 /// The default number of timers in an answer. An answer with more counts as large.
@@ -45,6 +46,6 @@ pub fn cancel(request: &mut Request, tables: &Tables) -> Result<Value, WebError>
         add_warning(&mut answer, tables.doubt(&conditions).map(str::to_owned));
         return Ok(answer);
     }
-    let text = format!("the topic '{topic}' has no timer '{}'; it may have fired", escape(&name));
+    let text = format!("the topic '{topic}' has no timer '{}'; it may have fired", shown(&name));
     Err(WebError::new("404 Not Found", "NotFound", text))
 }

@@ -13,7 +13,7 @@ use tempfile::SpooledTempFile;
 
 use super::error::{TOO_LARGE, WebError};
 use crate::base::budget::{Budget, Share};
-use crate::base::foreign_formats::BYTE_ORDER_MARK;
+use crate::base::text::BYTE_ORDER_MARK;
 use crate::http::{Body, Exchange};
 use crate::ops::import::input::Rules;
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::ids::{COUNTER_MAX, Offset};
+use crate::base::text::shown;
 use crate::client::admin::archive::Reader;
 use crate::client::admin::{Admin, Verdict, judge_consumer_error};
 use crate::client::cluster::Cluster;
@@ -343,7 +344,10 @@ impl Admin {
         let request = |request_id, _| ClientMessage::DeleteConsumer { request_id, name };
         let judge = |answer: &ServerMessage<'_>| match answer {
             ServerMessage::RequestError { code: RequestErrorCode::OtherKindOfName, text, .. } => {
-                Some(Verdict::Failed(Error::BadName(format!("cannot delete the consumer '{name}': {text}"))))
+                Some(Verdict::Failed(Error::BadName(format!(
+                    "cannot delete the consumer '{}': {text}",
+                    shown(name)
+                ))))
             }
             answer => judge_rows(name, answer),
         };

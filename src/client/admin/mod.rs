@@ -27,6 +27,7 @@ use super::error::Error;
 use super::links::{Flow, Handler, LinkRef, Links, SentRequest};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
+use crate::base::text::shown;
 use crate::client::cluster::notice::Notice;
 use crate::client::requests::question::Question;
 use crate::protocol::archive::ArchiveQuestion;
@@ -323,7 +324,7 @@ pub(super) fn judge_consumer_error<T>(name: &str, answer: &ServerMessage<'_>) ->
     let ServerMessage::RequestError { code, text, .. } = answer else { return None };
     let name = name.to_owned();
     let text = (*text).to_owned();
-    let bad_name = || Error::BadName(format!("bad consumer name '{name}': {text}"));
+    let bad_name = || Error::BadName(format!("bad consumer name '{}': {text}", shown(&name)));
     Some(match code {
         RequestErrorCode::NotReady => Verdict::Retry(Some(Error::NotReady { text })),
         RequestErrorCode::NeedsUpgrade => Verdict::Failed(Error::NeedsUpgrade { text }),

@@ -19,6 +19,7 @@ use super::system::{Os, Stopwatch, System};
 use crate::base::address::{Address, AddressError};
 use crate::base::ids::ClusterId;
 use crate::base::limits::NODES_MAX;
+use crate::base::text::shown;
 use crate::base::threads::spawn_without_signals;
 use crate::base::units::age_text;
 use crate::client::cluster::addresses::KnownAddresses;
@@ -139,7 +140,7 @@ impl Cluster {
                     && !matches!(error, AddressError::Scheme | AddressError::NoPort);
                 let problem =
                     if is_list { "separate servers with commas".to_owned() } else { error.to_string() };
-                Error::BadServers { text: format!("'{text}': {problem}") }
+                Error::BadServers { text: format!("'{}': {problem}", shown(text)) }
             })?;
             let known = if let Address::Ip(ip) = address { vec![ip] } else { Vec::new() };
             cluster.servers.push(Server { address, known });
@@ -393,7 +394,7 @@ pub(crate) fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
         Ok(id) if is_complete => Ok(ClusterId(id)),
         _ => Err(format!(
             "'{}' is not a cluster id; use the {DIGITS} digits of `cluster_id` in `tercet status --json`",
-            text.escape_debug()
+            shown(text)
         )),
     }
 }

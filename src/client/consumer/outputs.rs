@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::partitions::Progress;
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX, WRITES_MAX};
+use crate::base::text::shown;
 use crate::client::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
 use crate::client::error::Error;
 use crate::client::publisher::Event;
@@ -244,7 +245,7 @@ impl Outputs {
             };
             return Err(Error::BadName(format!(
                 "cannot get rows of the table '{}' here; {advice}",
-                table.escape_debug()
+                shown(table)
             )));
         };
         own.check_key(key)?;

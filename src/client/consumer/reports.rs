@@ -54,9 +54,9 @@ impl Reports {
     pub fn on_success(&mut self, consumer: &str, Found { partition, offset, .. }: Found) {
         if self.failing & 1 << partition != 0 {
             self.failing &= !(1 << partition);
-            warn(format_args!(
+            tracing::info!(
                 "consumer '{consumer}' works again: it has processed the event at offset {offset}"
-            ));
+            );
         }
     }
 

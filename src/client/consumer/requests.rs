@@ -260,7 +260,7 @@ impl ConsumerRequests {
         let now_ns = links.now_ns();
         if self.opening == 0 && !self.advances.iter().any(Advances::is_refused) {
             if hold.has_warned {
-                warn(format_args!("consumer '{}' continues", self.worker.name()));
+                tracing::info!("consumer '{}' continues", self.worker.name());
             }
             self.hold = None;
         } else if now_ns >= hold.retry_ns {

@@ -15,6 +15,7 @@ use self::texts::{
 use crate::base::ids::Incarnation;
 use crate::base::limits::{BATCH_EVENTS_MAX, WRITES_MAX};
 use crate::base::shell::reset_command;
+use crate::base::text::shown;
 use crate::base::units::{counted, utc_text};
 use crate::client::subscriber::position::Position;
 use crate::entry::EntryError;
@@ -319,13 +320,13 @@ pub enum Error {
         text: String,
     },
     /// No producer has this name.
-    #[error("no producer is called '{name}'; `tercet producer list` shows all")]
+    #[error("no producer is called '{}'; `tercet producer list` shows all", shown(name))]
     UnknownProducer {
         /// The name.
         name: String,
     },
     /// The leader refuses to delete a producer.
-    #[error("cannot delete producer '{name}': {text}")]
+    #[error("cannot delete producer '{}': {text}", shown(name))]
     NotDeleted {
         /// The name.
         name: String,
@@ -545,7 +546,7 @@ pub enum Error {
         text: String,
     },
     /// The address of a new member can't be used.
-    #[error("bad address '{address}': {text}")]
+    #[error("bad address '{}': {text}", shown(address))]
     BadAddress {
         /// The address.
         address: String,

@@ -2,12 +2,13 @@
 
 use crate::base::document::Document;
 use crate::base::ids::Offset;
+use crate::base::text::shown;
 use crate::base::units::counted;
 use crate::entry::{Span, explain_loss};
 
 pub(crate) fn describe_reused_id(id: &[u8], offset: Option<u64>) -> String {
     let place = offset.map_or_else(String::new, |offset| format!(", at offset {offset}"));
-    format!("id '{}' belongs to another event{place}", String::from_utf8_lossy(id).escape_debug())
+    format!("id '{}' belongs to another event{place}", shown(id))
 }
 
 pub(crate) fn describe_reused_sequences(first: u64, last: u64, obstacle: Option<&str>) -> String {
@@ -68,6 +69,9 @@ pub(super) fn explain_unknown_consumer(name: &str, is_deleted: bool) -> String {
     if is_deleted {
         format!("consumer '{name}' was deleted; open it again to begin a new one")
     } else {
-        format!("no consumer is called '{name}'; `tercet consumer list` shows all that this client may use")
+        format!(
+            "no consumer is called '{}'; `tercet consumer list` shows all that this client may use",
+            shown(name)
+        )
     }
 }

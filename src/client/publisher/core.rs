@@ -20,7 +20,6 @@ use crate::client::cluster::Cluster;
 use crate::client::cluster::notice::Notice;
 use crate::client::due_time::{DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
 use crate::client::error::Error;
-use crate::client::error::warn::warn;
 use crate::client::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::system::System;
@@ -292,7 +291,7 @@ impl Core {
     pub(super) fn note_progress(&mut self) -> Answer<'static> {
         self.refusal = None;
         if self.notice.restart() {
-            warn(format_args!("{} continues: events are acknowledged again", self.describe()));
+            tracing::info!("{} continues: events are acknowledged again", self.describe());
         }
         Answer::Progress
     }

@@ -5,6 +5,7 @@
 //! of timers.
 
 use crate::base::limits::FILTERS_MAX;
+use crate::base::text::shown;
 use crate::client::error::Error;
 use crate::client::error::warn::{FILTER_WARNINGS, take_filter_warning, warn};
 use crate::entry::{is_internal_topic, matches_prefix, validate_topic};
@@ -54,7 +55,7 @@ impl Filter {
     }
 
     pub fn error(text: &str) -> Error {
-        Error::BadName(format!("bad filter '{text}': use a topic, or a prefix that ends in '*'"))
+        Error::BadName(format!("bad filter '{}': use a topic, or a prefix that ends in '*'", shown(text)))
     }
 
     pub fn text(&self) -> &str {

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation};
+use crate::base::text::shown;
 use crate::client::error::Error;
 use crate::client::subscriber::StartAt;
 use crate::client::subscriber::position::Position;
@@ -12,7 +13,9 @@ use crate::protocol::client::NodeRole;
 fn parse_id(text: &str, what: &str) -> Result<u128, Error> {
     let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let parsed = u128::from_str_radix(text, 16).ok().filter(|_| is_hex);
-    parsed.ok_or_else(|| Error::BadName(format!("bad {what} '{text}': use up to 32 hexadecimal digits")))
+    parsed.ok_or_else(|| {
+        Error::BadName(format!("bad {what} '{}': use up to 32 hexadecimal digits", shown(text)))
+    })
 }
 
 /// The value with this name.
@@ -20,7 +23,7 @@ fn choose<T: Copy>(text: &str, what: &str, choices: &[T], name: fn(T) -> &'stati
     let found = choices.iter().copied().find(|choice| name(*choice) == text);
     found.ok_or_else(|| {
         let names: Vec<&str> = choices.iter().map(|choice| name(*choice)).collect();
-        Error::BadName(format!("bad {what} '{text}': use one of {}", names.join(", ")))
+        Error::BadName(format!("bad {what} '{}': use one of {}", shown(text), names.join(", ")))
     })
 }
 
@@ -33,7 +36,8 @@ impl FromStr for Position {
             let cluster_id = ClusterId(u128::from_str_radix(cluster, 16).ok()?);
             Some(Self { cluster_id, offset: offset.parse().ok()? })
         };
-        parse().ok_or_else(|| Error::BadName(format!("bad position '{text}': use CLUSTER_ID:OFFSET")))
+        parse()
+            .ok_or_else(|| Error::BadName(format!("bad position '{}': use CLUSTER_ID:OFFSET", shown(text))))
     }
 }
 
@@ -49,7 +53,7 @@ impl FromStr for StartAt {
             _ => offset.map(Self::Offset).or_else(|| text.parse().ok().map(Self::Position)),
         };
         start.ok_or_else(|| {
-            let text = text.escape_debug();
+            let text = shown(text);
             Error::BadName(format!(
                 "bad start '{text}': use earliest, latest, an offset from 1, or a position (CLUSTER_ID:OFFSET)"
             ))

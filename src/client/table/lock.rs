@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::{Table, check_key};
 use crate::base::ids::Offset;
+use crate::base::text::shown;
 use crate::base::threads::spawn_without_signals;
 use crate::client::cluster::check::CHECK_INTERVAL;
 use crate::client::error::Error;
@@ -331,11 +332,7 @@ impl Table {
             )));
         }
 
-        let name = format!(
-            "the lock '{}' of the table '{}'",
-            String::from_utf8_lossy(&key).escape_debug(),
-            self.name
-        );
+        let name = format!("the lock '{}' of the table '{}'", shown(&key), self.name);
         let value = format!("{} {:016x}", cluster.system.describe_process(), cluster.system.random());
         let table = Self::new(Arc::clone(&self.pool), self.name.clone());
         let mut holder = Holder {

@@ -36,6 +36,7 @@ use super::error::{Error, ROW_VALUE};
 use super::publisher::{Event, Publisher, SharedPublisher};
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX};
+use crate::base::text::shown;
 use crate::client::error::warn::warn;
 use crate::entry::{CORRECTION_ATTRIBUTE, KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, validate_topic};
 use crate::protocol::client::{ReadKind, TableRead};
@@ -110,7 +111,7 @@ pub struct Table {
 
 pub(crate) fn check_table_name(name: &str) -> Result<(), Error> {
     validate_topic(name).map_err(|_| {
-        let name = name.escape_debug();
+        let name = shown(name);
         Error::BadName(format!(
             "bad table name '{name}': use 1 to 255 bytes without spaces, control characters and '*'"
         ))
@@ -370,14 +371,10 @@ impl Table {
     }
 
     fn explain_conflict(&self, key: &[u8], if_offset: Option<Offset>) -> String {
-        let key = String::from_utf8_lossy(&key[..key.len().min(60)]);
         let table = &self.name;
         match if_offset.unwrap_or_default() {
-            Offset::ZERO => format!("the table '{table}' already has the key '{}'", key.escape_debug()),
-            _ => format!(
-                "the key '{}' of the table '{table}' has another offset, or no row",
-                key.escape_debug()
-            ),
+            Offset::ZERO => format!("the table '{table}' already has the key '{}'", shown(key)),
+            _ => format!("the key '{}' of the table '{table}' has another offset, or no row", shown(key)),
         }
     }
 

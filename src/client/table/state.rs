@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::read::RowReader;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::ROW_OVERHEAD_BYTES;
+use crate::base::text::shown;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::subscriber::StoredEvent;
@@ -248,8 +249,6 @@ impl StateOfEvent {
         if !own.is_empty() {
             super::check_key(key)?;
         }
-        let shown =
-            |key: &[u8]| String::from_utf8_lossy(&key[..key.len().min(60)]).escape_debug().to_string();
         let advice = match own {
             [] => "the event has no key, so it can't use the state of a shared consumer".to_owned(),
             _ if own.contains(&b'|') => {

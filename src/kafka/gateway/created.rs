@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::warnings::{shown, warn};
+use super::warnings::warn;
+use crate::base::text::shown;
 use crate::client::{Cluster, Error, Table};
 use crate::kafka::wire::is_valid_topic;
 

@@ -7,7 +7,8 @@
 
 use std::collections::HashMap;
 
-use super::warnings::{shown, warn};
+use super::warnings::warn;
+use crate::base::text::shown;
 use crate::client::{Cluster, Error, Row};
 
 /// Kafka allows no topic with this name, so Kafka clients don't see the table. The value of a row is the start as a decimal number.

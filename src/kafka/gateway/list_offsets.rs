@@ -8,9 +8,10 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::account::{Account, TIMEOUT, read_error};
-use super::warnings::{shown, warn};
+use super::warnings::warn;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;
+use crate::base::text::shown;
 use crate::client::{Error, Read, ReadFrom, Reading, StartAt};
 use crate::entry::{Passing, Stored};
 use crate::kafka::wire::response::Found;

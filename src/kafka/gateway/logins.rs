@@ -20,8 +20,9 @@ use sha2::{Digest, Sha256};
 use super::BadOptions;
 use super::account::Account;
 use super::reset_guard::ResetGuard;
-use super::warnings::{shown, warn};
+use super::warnings::warn;
 use crate::base::files::read_regular_file;
+use crate::base::text::shown;
 use crate::client::Cluster;
 use crate::net::CredentialFiles;
 

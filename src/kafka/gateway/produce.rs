@@ -18,9 +18,10 @@ use std::time::Duration;
 use super::account::{Account, TIMEOUT};
 use super::producers::{Producer, ProducerKey, with_event};
 use super::repeats::KnownSequences;
-use super::warnings::{bad_answer, shown, warn};
+use super::warnings::{bad_answer, warn};
 use super::{Gateway, count, topics};
 use crate::base::budget::Share;
+use crate::base::text::shown;
 use crate::client::{Client, Error, Permit};
 use crate::kafka::wire::response::Produced;
 use crate::kafka::wire::{

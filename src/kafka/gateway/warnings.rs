@@ -30,11 +30,6 @@ pub fn warn(text: impl Display) {
     }
 }
 
-/// The beginning of a text that a client has chosen, without control characters.
-pub fn shown(text: &str) -> impl Display {
-    text[..text.floor_char_boundary(100)].escape_debug()
-}
-
 /// The error for an answer of a node that contradicts the request, or an earlier answer. Kafka clients retry after this error.
 #[cold]
 pub fn bad_answer(what: &str) -> Error {

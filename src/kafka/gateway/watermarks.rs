@@ -15,8 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::deletions::{self, Deletions};
-use super::warnings::{bad_answer, shown, warn};
+use super::warnings::{bad_answer, warn};
 use crate::base::ids::{LogIndex, Offset};
+use crate::base::text::shown;
 use crate::client::{CountedPart, Error};
 use crate::entry::{ArchiveRules, NEVER, Span};
 use crate::kafka::wire::is_valid_topic;

@@ -8,12 +8,13 @@ use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use data_encoding::BASE64;
-use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
+use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::copies;
 use super::field::{find_field, to_text};
 use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
+use crate::base::text::shown;
 use crate::client::{Cluster, Due, DueTime, Event, Timing};
 use crate::entry::{
     CORRECTION_ATTRIBUTE, DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, INPUT_ATTRIBUTE, KEY_ATTRIBUTE,
@@ -154,22 +155,35 @@ pub fn read_attributes<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<(String
         type Value = Vec<(String, Value)>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a sequence")
+            f.write_str("an object with texts, or a list of names and values")
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
             let mut attributes = Vec::new();
             while let Some(attribute) = list.next_element()? {
-                // One more attribute is allowed, because a consumer's position is not copied.
-                if attributes.len() > ATTRIBUTES_COUNT_MAX {
-                    return Err(A::Error::custom(format!("more than {ATTRIBUTES_COUNT_MAX} attributes")));
-                }
-                attributes.push(attribute);
+                add_attribute(&mut attributes, attribute)?;
+            }
+            Ok(attributes)
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
+            let mut attributes = Vec::new();
+            while let Some((name, text)) = object.next_entry()? {
+                add_attribute(&mut attributes, (name, Value::Text(text)))?;
             }
             Ok(attributes)
         }
     }
-    list.deserialize_seq(Limited)
+    list.deserialize_any(Limited)
+}
+
+fn add_attribute<E: de::Error>(attributes: &mut Vec<(String, Value)>, new: (String, Value)) -> Result<(), E> {
+    // One more attribute is allowed, because a consumer's position is not copied.
+    if attributes.len() > ATTRIBUTES_COUNT_MAX {
+        return Err(E::custom(format!("more than {ATTRIBUTES_COUNT_MAX} attributes")));
+    }
+    attributes.push(new);
+    Ok(())
 }
 
 /// Whether a line is what `subscribe --json` prints.
@@ -321,7 +335,7 @@ impl<'a> InputEvent<'a> {
                 .map_err(|reason| FieldError { flag: "key", reason })?;
             if fields.are_rows {
                 if key.is_empty() {
-                    let reason = format!("the field `{}` is empty", field.escape_debug());
+                    let reason = format!("the field `{}` is empty", shown(field));
                     return Err(FieldError { flag: "key", reason });
                 }
                 self.mark_as_put();
@@ -334,7 +348,7 @@ impl<'a> InputEvent<'a> {
                 .read_field("id", field, bytes_max)
                 .map_err(|reason| FieldError { flag: "id", reason })?;
             if id.is_empty() {
-                let reason = format!("the field `{}` is empty", field.escape_debug());
+                let reason = format!("the field `{}` is empty", shown(field));
                 return Err(FieldError { flag: "id", reason });
             }
             self.set(ID_ATTRIBUTE, fields.id_prefix.clone() + &id);
@@ -344,8 +358,8 @@ impl<'a> InputEvent<'a> {
 
     fn read_field(&self, flag: &str, field: &str, bytes_max: usize) -> Result<String, String> {
         let value = find_field(&self.body, field)
-            .map_err(|column| format!("--{flag} needs a JSON object: invalid at column {column}"))?;
-        let field = field.escape_debug();
+            .map_err(|error| format!("--{flag} needs a JSON object: {}", explain(&error)))?;
+        let field = shown(field);
         let Some(text) = value.and_then(to_text) else {
             let hint = match value.and_then(<[u8]>::first) {
                 Some(b'{') => format!(", not an object; name one of its fields, as in `{field}.NAME`"),
@@ -408,12 +422,21 @@ pub fn choose_bytes(name: &str, text: Option<String>, base64: Option<String>) ->
 }
 
 fn decode(name: &str, text: &str) -> Result<Vec<u8>, String> {
-    BASE64.decode(text.as_bytes()).map_err(|error| format!("`{name}` is not valid Base64: {error}"))
+    BASE64.decode(text.as_bytes()).map_err(|error| format!("`{}` is not valid Base64: {error}", shown(name)))
 }
 
 /// Removes the line number from the message. The parser sees only one line, so that number is always 1.
 fn explain(error: &serde_json::Error) -> String {
-    error.to_string().replace(" at line 1 column ", " at column ")
+    explain_json_error(error).replace(" at line 1 column ", " at column ")
+}
+
+/// The parser's message. It quotes a wrong name or value in full, before it says what it has expected.
+pub fn explain_json_error(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    match message.rsplit_once(", expected ") {
+        Some((found, expected)) => format!("{}, expected {expected}", shown(found)),
+        None => message,
+    }
 }
 
 #[cfg(test)]

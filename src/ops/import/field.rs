@@ -1,5 +1,11 @@
-//! Finds one field of a JSON object, for `--key` and `--id`. Other fields needn't be valid: exports contain `NaN`, half a surrogate
-//! pair, or bytes that are no UTF-8. A JSON library refuses such a line, so this only finds where each value ends.
+//! Finds one field of a JSON object, for `--key` and `--id`. It builds no values, so a line needs little memory beyond its own.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
 
 /// An `f64` has 53 significant bits. From this value on, a number with a decimal point may have lost digits.
 const EXACT_MAX: f64 = (1_u64 << 53) as f64;
@@ -7,31 +13,49 @@ const EXACT_MAX: f64 = (1_u64 << 53) as f64;
 /// The encoded value of the field with this name. If there is none, the name is a path, such as `_id.$oid`.
 ///
 /// # Errors
-/// The bytes are no object. Returns the column at which that shows, from 1.
-pub fn find_field<'a>(object: &'a [u8], name: &str) -> Result<Option<&'a [u8]>, usize> {
-    let mut exact = None;
-    let mut nested = None;
-    let mut scanner = Scanner { bytes: object, at: 0 };
-    let scanned = scanner.visit_fields(|key, value| {
-        // Only a name with an escape needs decoding. Other names just lose their quotes.
-        let key = match key.contains(&b'\\') {
-            true => serde_json::from_slice::<String>(key).ok().map(|key| key.into_bytes().into()),
-            false => Some(std::borrow::Cow::Borrowed(&key[1..key.len() - 1])),
-        };
-        match key.and_then(|key| name.as_bytes().strip_prefix(&*key)) {
-            Some([]) => exact = Some(value),
-            Some(rest @ [b'.', ..]) => {
-                // The key is the first part of the path. If its value is no object, the path doesn't match, but the line is still valid.
-                nested = find_field(value, &name[name.len() - rest.len() + 1..]).ok().flatten().or(nested);
+/// The bytes are no JSON object.
+pub fn find_field<'a>(object: &'a [u8], name: &str) -> serde_json::Result<Option<&'a [u8]>> {
+    let mut parser = serde_json::Deserializer::from_slice(object);
+    let value = parser.deserialize_map(FieldNamed(name))?;
+    parser.end().map(|()| value)
+}
+
+struct FieldNamed<'n>(&'n str);
+
+/// Only a name with an escape needs a copy.
+#[derive(Deserialize)]
+struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl<'de> Visitor<'de> for FieldNamed<'_> {
+    type Value = Option<&'de [u8]>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
+        let mut exact = None;
+        let mut nested = None;
+        while let Some((Key(key), value)) = object.next_entry::<_, &RawValue>()? {
+            let value = value.get().as_bytes();
+            let rest = self.0.strip_prefix(&*key);
+            if rest == Some("") {
+                exact = Some(value);
+            } else if let Some(path) = rest.and_then(|rest| rest.strip_prefix('.')) {
+                // If the value is no object, the path doesn't match, but the line is still valid.
+                nested = find_field(value, path).ok().flatten().or(nested);
             }
-            _ => {}
         }
-    });
-    scanned.map(|()| exact.or(nested)).ok_or(scanner.at + 1)
+        Ok(exact.or(nested))
+    }
 }
 
 /// The text of a string or an integer. The text "7" and the numbers 7 and 7.0 are the same.
 pub fn to_text(value: &[u8]) -> Option<String> {
+    // The value of a list or an object can need a hundred times its size.
+    if matches!(value, [b'[' | b'{', ..]) {
+        return None;
+    }
     match serde_json::from_slice(value).ok()? {
         serde_json::Value::String(text) => Some(text),
         serde_json::Value::Number(number) if !number.is_f64() => Some(number.to_string()),
@@ -51,72 +75,6 @@ fn significant_digits(number: &str) -> String {
     let digits =
         number.chars().take_while(|letter| !matches!(letter, 'e' | 'E')).filter(char::is_ascii_digit);
     digits.collect::<String>().trim_matches('0').to_owned()
-}
-
-struct Scanner<'a> {
-    bytes: &'a [u8],
-    /// The index of the next unread byte. After a failure, it gives the column of the error.
-    at: usize,
-}
-
-impl<'a> Scanner<'a> {
-    /// Passes each name, with its quotes, and its value to `visit`. `None`: the bytes are no object.
-    fn visit_fields(&mut self, mut visit: impl FnMut(&'a [u8], &'a [u8])) -> Option<()> {
-        self.take(b'{')?;
-        if self.take(b'}').is_none() {
-            loop {
-                self.peek().filter(|byte| *byte == b'"')?;
-                let key = self.take_value()?;
-                self.take(b':')?;
-                visit(key, self.take_value()?);
-                if self.take(b',').is_none() {
-                    break;
-                }
-            }
-            self.take(b'}')?;
-        }
-        self.peek().is_none().then_some(())
-    }
-
-    /// Skips whitespace, and returns the next byte without consuming it.
-    fn peek(&mut self) -> Option<u8> {
-        self.at += self.bytes[self.at..].iter().take_while(|byte| byte.is_ascii_whitespace()).count();
-        self.bytes.get(self.at).copied()
-    }
-
-    fn take(&mut self, wanted: u8) -> Option<()> {
-        if self.peek()? != wanted {
-            return None;
-        }
-        self.at += 1;
-        Some(())
-    }
-
-    /// Consumes one value and returns its bytes. It matches only quotes and brackets, and doesn't validate the contents.
-    fn take_value(&mut self) -> Option<&'a [u8]> {
-        let first = self.peek().filter(|byte| !b",:]}".contains(byte))?;
-        let start = self.at;
-        let mut depth = 0_usize;
-        let mut is_quoted = false;
-        loop {
-            let byte = *self.bytes.get(self.at)?;
-            match byte {
-                // The escaped byte is skipped, so that `\"` doesn't end the string.
-                b'\\' if is_quoted && self.at + 1 < self.bytes.len() => self.at += 1,
-                b'"' => is_quoted = !is_quoted,
-                _ if is_quoted => {}
-                b'{' | b'[' => depth += 1,
-                b'}' | b']' | b',' if depth == 0 => return Some(self.bytes[start..self.at].trim_ascii_end()),
-                b'}' | b']' => depth -= 1,
-                _ => {}
-            }
-            self.at += 1;
-            // A string, an object or an array ends with its closing byte. Other values end before a separator.
-            if depth == 0 && !is_quoted && b"\"{[".contains(&first) {
-                return Some(&self.bytes[start..self.at]);
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -165,14 +123,13 @@ mod tests {
     }
 
     #[test]
-    fn other_fields_need_not_be_valid() {
-        let line =
-            b"{\"a\": NaN, \"\\ud83d\": [-Infinity, \"\\ud83d \xfc\\\\\"], \"id\": 7 , \"b\": 1e999}\r";
+    fn each_line_is_one_whole_object() {
+        let line = b"{\"a\": [1e999, \"\\ud83d\"], \"id\": 7 }\r";
         assert_eq!(read(line, "id").as_deref(), Some("7"));
         // A line that is still being written.
         (0..line.len() - 1).for_each(|end| assert!(find_field(&line[..end], "id").is_err(), "{end}"));
-        for (line, column) in [("[1]", 1), (r#"{"id":1}{"id":2}"#, 9), (r#"{"id":}"#, 7), ("{id:1}", 2)] {
-            assert_eq!(find_field(line.as_bytes(), "id"), Err(column), "{line}");
+        for (line, column) in [(r#"{"id":1}{"id":2}"#, 9), (r#"{"id":1,"a":NaN}"#, 13), ("{id:1}", 2)] {
+            assert_eq!(find_field(line.as_bytes(), "id").unwrap_err().column(), column, "{line}");
         }
     }
 }

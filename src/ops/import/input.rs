@@ -11,10 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
-use crate::base::foreign_formats::{
-    BYTE_ORDER_MARK, ForeignFormat, detect_foreign_format, detect_format_without_objects,
-};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::base::text::{BYTE_ORDER_MARK, NotText, as_text};
 use crate::client::Publisher;
 
 const READ_BYTES: usize = 64 << 10;
@@ -28,12 +26,10 @@ const JSON_BYTES_MAX: usize = 7 * EVENT_BODY_BYTES_MAX;
 /// How the input is split into lines.
 #[derive(Clone, Copy, Default)]
 pub struct Rules {
-    /// Byte order marks stay in the lines, and the format of the input is not checked.
+    /// Byte order marks stay in the lines, and the lines can have any bytes.
     pub is_raw: bool,
     /// Each line is an event in JSON, which can be longer than its body.
     pub is_json: bool,
-    /// Each line must be a JSON object.
-    pub needs_objects: bool,
     /// A last line without a newline is left out.
     pub needs_newline: bool,
 }
@@ -80,10 +76,7 @@ pub enum InputEnd {
         flag: &'static str,
         reason: String,
     },
-    /// The input is no text that can be split into lines.
-    Foreign(ForeignFormat),
-    /// The input is text, but its lines are no JSON objects.
-    NoObjects(ForeignFormat),
+    NotText(NotText),
     /// No line has a valid key. The text says why the first one has none.
     AllSkipped(String),
 }
@@ -99,9 +92,8 @@ impl fmt::Display for InputEnd {
                 write!(f, "line {line} is too long for an event (maximum: {EVENT_BODY_BYTES_MAX} bytes)")
             }
             Self::NoEvent { line, reason } => write!(f, "line {line} is no event in JSON: {reason}"),
-            Self::Foreign(format) => write!(f, "cannot publish the input: {format}"),
+            Self::NotText(error) => error.fmt(f),
             Self::AllSkipped(first) => write!(f, "all lines were skipped, so nothing is stored: {first}"),
-            Self::NoObjects(format) => write!(f, "the input needs a JSON object on each line, but {format}"),
         }
     }
 }
@@ -206,8 +198,6 @@ impl Input {
 /// last message, because the thread ends anyway.
 fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> bool) {
     let mut lines_before = 0;
-    let line_bytes_max = rules.line_bytes_max();
-    let mut is_format_known = rules.is_raw;
     // The first part of a line whose end has not been read yet.
     let mut carried = Vec::new();
     loop {
@@ -235,35 +225,20 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
             // A file that has only a byte order mark is empty.
             lines.retain(|line| !is_end || line.start < line.end);
         }
-        // The lines before the first overlong line are still delivered. An incomplete line is checked too, so that it can't grow for ever.
-        let fitting = lines.iter().take_while(|line| line.end - line.start <= line_bytes_max).count();
-        let too_long = fitting < lines.len() || bytes.len() - rest > line_bytes_max + BYTE_ORDER_MARK.len();
-
-        // The format is checked once, before the first line is delivered.
-        if !is_format_known && (!lines.is_empty() || too_long || is_end) {
-            let no_objects = || detect_format_without_objects(&bytes).filter(|_| rules.needs_objects);
-            if let Some(ending) = detect_foreign_format(&bytes)
-                .map(InputEnd::Foreign)
-                .or_else(|| no_objects().map(InputEnd::NoObjects))
-            {
-                deliver(Message::End(ending));
-                return;
-            }
-            is_format_known = true;
+        // The lines before the first bad line are still delivered.
+        let problem = find_bad_line(&bytes, &lines, rest, rules, lines_before);
+        if let Some((good_lines, _)) = problem {
+            lines.truncate(good_lines);
         }
-
-        // The number of the overlong line, if there is one.
-        let line = lines_before + fitting as u64 + 1;
         lines_before += lines.len() as u64;
         // Without a complete line, the whole buffer moves on, so that a long line isn't copied after each read.
         carried = if rest == 0 { std::mem::take(&mut bytes) } else { bytes.split_off(rest) };
         bytes.shrink_to_fit();
-        lines.truncate(fitting);
         if !lines.is_empty() && !deliver(Message::Lines(Chunk { bytes, lines })) {
             return;
         }
-        if too_long {
-            deliver(Message::End(InputEnd::TooLong { line }));
+        if let Some((_, ending)) = problem {
+            deliver(Message::End(ending));
             return;
         }
         if is_end {
@@ -272,6 +247,29 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
             return;
         }
     }
+}
+
+/// The place of the first line that is no text or too long, and its error. The incomplete line, which begins at `rest`, is checked for its
+/// length too, so that it can't grow for ever.
+fn find_bad_line(
+    bytes: &[u8],
+    lines: &[Range<usize>],
+    rest: usize,
+    rules: Rules,
+    lines_before: u64,
+) -> Option<(usize, InputEnd)> {
+    let bytes_max = rules.line_bytes_max();
+    let is_rest_too_long = bytes.len() - rest > bytes_max + BYTE_ORDER_MARK.len();
+    let too_long = lines.iter().position(|line| line.len() > bytes_max);
+    let too_long = too_long.or_else(|| is_rest_too_long.then_some(lines.len()));
+
+    let fitting_end = too_long.and_then(|place| lines.get(place)).map_or(rest, |line| line.start);
+    if !rules.is_raw
+        && let Err(NotText { line }) = as_text(&bytes[..fitting_end])
+    {
+        return Some((line as usize - 1, InputEnd::NotText(NotText { line: lines_before + line })));
+    }
+    too_long.map(|place| (place, InputEnd::TooLong { line: lines_before + place as u64 + 1 }))
 }
 
 fn read_some(source: &mut impl Read, into: &mut [u8]) -> io::Result<usize> {

@@ -10,6 +10,7 @@ use super::{attribute, read};
 use crate::base::checksum::hash64;
 use crate::base::ids::Offset;
 use crate::base::shell::shell_word;
+use crate::base::text::shown;
 use crate::base::units::counted;
 use crate::client::{Cluster, Error, Event, Read, ReadFrom, Reading, StartAt, StoredEvent};
 use crate::entry::{
@@ -218,15 +219,14 @@ impl Letters {
         Some(format!(
             "left out {} in '{}' without a valid attribute {TOPIC}, the first one at offset {first}",
             counted(self.invalid.len() as u64, "event", "events"),
-            self.topic.escape_debug()
+            shown(&self.topic)
         ))
     }
 
     pub(super) fn explain_missing(&self, name: &str, offset: u64) -> Error {
         let advice =
             format!("`tercet subscribe --until-end --json --topic={}` shows all", shell_word(&self.topic));
-        let line =
-            format!("no dead letter of consumer '{}' is at offset {offset}; {advice}", name.escape_debug());
+        let line = format!("no dead letter of consumer '{}' is at offset {offset}; {advice}", shown(name));
         Error::UnknownLetter { text: line }
     }
 }

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use self::letters::{Letter, Letters};
 use self::timestamps::Timestamps;
 use crate::base::ids::Offset;
+use crate::base::text::shown;
 use crate::base::units::counted;
 use crate::client::{Cluster, Error, ErrorKind, Publisher, Row, StartAt, StoredEvent, Subscriber};
 use crate::entry::{RETRIES_PREFIX, RETRY_SUFFIX, RowChange, consumer_of};
@@ -194,7 +195,7 @@ fn describe_incomplete(published: &[&Letter]) -> Option<String> {
     Some(format!(
         "this publishes events without the attributes that did not fit into their dead letters; the first original is at offset {} of '{}'",
         first.original,
-        first.topic.escape_debug()
+        shown(&first.topic)
     ))
 }
 

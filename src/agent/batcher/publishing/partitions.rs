@@ -176,6 +176,7 @@ impl<C: Clock> Publishing<C> {
         };
         let reply =
             ServerMessage::Consumers { request_id: reply_to.request_id, consumers: vec![consumer_row(last)] };
+        tracing::info!("deleting consumer '{name}'");
         match self.append_deletions(&names, cx) {
             Some(index) => {
                 self.waiters.add(index, reply_to.connection, WaitingRequest::Delete(Box::new(reply)))

@@ -220,6 +220,9 @@ impl<C: Clock> Publishing<C> {
         if known.is_some_and(|known| !is_right_kind(&known)) {
             return cx.refuse(reply_to, refusal.code, refusal.text);
         }
+        if known.is_some_and(|known| known.consumer.is_some()) {
+            tracing::info!("deleting consumer '{name}'");
+        }
         let id = known.map(|known| known.id);
         let reply = reply(known);
         // An unknown name needs no entry. The reply is then an empty list.

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::ReadFrom;
+use crate::base::text::{escape, shown};
 use crate::base::units::age_text;
 use crate::cli::args::connect::{self, ClusterOptions};
 use crate::cli::health::lists::{consumer_json, consumer_with_workers_json, consumers_json};
@@ -148,7 +149,7 @@ fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome
         } else {
             format!("; its state is the table '{}'", binding.table)
         };
-        output::print_stdout(format_args!("\nit reads '{}'{state}\n", binding.filter.escape_debug()))?;
+        output::print_stdout(format_args!("\nit reads '{}'{state}\n", escape(&*binding.filter)))?;
     }
     Ok(printed)
 }
@@ -181,7 +182,7 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
     if options.json {
         output::print_json(&json!({ "name": name, "position": position }))?;
     } else {
-        let name = name.escape_debug();
+        let name = shown(name);
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
     }
     Ok(ExitCode::SUCCESS)
@@ -192,7 +193,7 @@ fn delete(ConsumerDeleteOptions { consumer: options, force }: &ConsumerDeleteOpt
     if options.cluster.json {
         output::print_json(&consumer_json(&deleted))?;
     } else {
-        let name = deleted.name.escape_debug();
+        let name = shown(&deleted.name);
         let position = position(&deleted);
         output::print_stdout(format_args!("consumer '{name}' is deleted; its position was {position}\n"))?;
     }
@@ -213,7 +214,7 @@ fn position(consumer: &ConsumerStatus) -> String {
 fn to_cells(consumer: &ConsumerStatus) -> Vec<String> {
     let unmeasured = if consumer.deleted_unread > 0 { "deleted" } else { "unknown" };
     vec![
-        consumer.name.escape_debug().to_string(),
+        escape(&consumer.name),
         position(consumer),
         consumer.events_behind.to_string(),
         consumer.time_behind.map_or_else(|| unmeasured.to_owned(), age_text),
@@ -236,7 +237,7 @@ pub fn retry_letters(options: &ConsumerRetryOptions) -> Outcome {
     } else {
         let Retried { published, published_before, replayed, .. } = retried;
         let replayed = if replayed > 0 { format!(", {replayed} repeated by a reset") } else { String::new() };
-        let name = name.escape_debug();
+        let name = escape(name);
         output::print_stdout(format_args!(
             "dead letters of consumer '{name}': {published} published again now, {published_before} before{replayed}\n"
         ))?;

@@ -25,7 +25,7 @@ use super::arrivals::{Arrivals, Recipient, Sent, WAIT_NS};
 use super::messages::{CommandEnded, Order, receive, send};
 use super::processes::{
     GUARD_NAME, describe, end_descendants, find_descendants, has_children, is_idle, is_stopped, is_zombie,
-    kill_descendants, list_children, process_group_of, send_to_all, stop_job, terminate_descendants,
+    kill_descendants, process_group_of, send_to_all, stop_job, terminate_descendants,
 };
 use super::signals::{self, KEYBOARD_SIGNALS, STOP_SIGNALS};
 use super::spawn::start;
@@ -80,8 +80,6 @@ struct Guard {
     interrupted: Vec<Pid>,
     /// The last signal that asks the command to end.
     last_stop: Option<Sent>,
-    /// The signal that has killed the command.
-    fatal_signal: Option<c_int>,
     /// The process between the guard and the command. It only waits, and reports its signals (`spawn.rs`).
     parent: Pid,
     /// The signals that wait until the guard knows whether the whole process group has got them.
@@ -131,7 +129,6 @@ pub fn run(options: &GuardOptions) -> Outcome {
         has_holder_stop: None,
         interrupted: Vec::new(),
         last_stop: None,
-        fatal_signal: None,
         parent: started.parent,
         arrivals: Arrivals::default(),
         started_ns: started.since_ns,
@@ -169,7 +166,6 @@ impl Guard {
         };
 
         self.command = None;
-        self.fatal_signal = status.terminating_signal();
         send(&self.holder, CommandEnded { status: status.as_raw() });
         let has_stop = loop {
             if let Some(has_stop) = self.has_holder_stop {
@@ -262,27 +258,14 @@ impl Guard {
 
     /// Sends a signal to the command, unless the command has ended or has got the signal through its process group.
     fn pass_on(&mut self, sent: Sent) {
-        let Sent { number, is_typed, .. } = sent;
+        let number = sent.number;
         if STOP_SIGNALS.contains(&number) {
             self.interrupted.clear();
             self.last_stop = Some(sent);
         }
-        let Some(command) = self.command else {
-            if !self.has_reached_command(sent) && self.fatal_signal != Some(number) {
-                print_stderr(format_args!(
-                    "warning: the command has ended before signal {number} was passed on; check what it has done"
-                ));
-            }
-            return;
-        };
+        let Some(command) = self.command else { return };
         if self.has_reached_command(sent) {
             self.wake_after(number);
-            if !is_typed {
-                print_stderr(format_args!(
-                    "warning: signal {number} seems to be for the whole process group, so it is not passed on; if the command has \
-                     not got it, send it only to `tercet lock`"
-                ));
-            }
             return;
         }
 
@@ -292,7 +275,6 @@ impl Guard {
         let receivers = if is_of_keyboard { stop_job(command) } else { vec![command] };
         if is_of_keyboard {
             self.interrupted.clone_from(&receivers);
-            warn_of_children(command, number);
         }
         for pid in send_to_all(receivers.iter(), number) {
             let pid = pid.as_raw_nonzero();
@@ -352,10 +334,7 @@ impl Guard {
         let terminated = terminate_descendants();
         if !terminated.is_empty() {
             let processes = describe(&terminated);
-            print_stderr(format_args!(
-                "warning: sent SIGTERM to {processes}, which the command has left after a signal; behind a wrapper such as \
-                 `timeout`, it can arrive twice"
-            ));
+            print_stderr(format_args!("warning: sent SIGTERM to {processes}, which the command has left"));
         }
 
         self.wait_while(limit, has_children)?;
@@ -369,16 +348,6 @@ impl Guard {
             });
         }
         Ok(())
-    }
-}
-
-/// Nothing shows whether the command is a shell, whose children need the signal, or a wrapper such as `timeout`.
-fn warn_of_children(command: Pid, number: c_int) {
-    if !list_children(command).is_empty() {
-        print_stderr(format_args!(
-            "warning: signal {number} also goes to the command's children in its process group. Behind a wrapper such as `timeout`, \
-             it can arrive twice or not at all; use SIGTERM there"
-        ));
     }
 }
 

@@ -36,9 +36,9 @@ use self::processes::{adopt_orphans, has_child, kill_descendants, send_to_all};
 use self::signals::Received;
 use crate::Lock;
 use crate::base::shell::last_argument;
+use crate::base::text::shown;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::{parse_delay, parse_timeout};
-use crate::cli::events::rows::escape;
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE, reserve_code_1};
 use crate::cli::terminal::inherited;
 use crate::cli::terminal::interrupt::Interrupt;
@@ -84,6 +84,7 @@ enum Ending {
 }
 
 pub fn run(options: &LockOptions) -> Outcome {
+    processes::check_proc().map_err(Failure::usage)?;
     let (socket, socket_of_guard) = UnixStream::pair()?;
     // This installs the signal handlers. Their orders wait in the socket until the guard runs.
     let received = Received::pass_on(socket.try_clone()?)?;
@@ -140,7 +141,7 @@ fn acquire(options: &LockOptions, interrupt: &Interrupt) -> Result<Lock, Failure
     let mut locks = cluster.with_check(move || !own.is_set()).table(table)?;
     let lock = locks.lock(name.as_bytes(), *expire, wait.unwrap_or(Duration::MAX));
     lock.map_err(|error| reserve_code_1(error.into()))?.ok_or_else(|| {
-        let name = escape(name.as_bytes());
+        let name = shown(name.as_bytes());
         let table = last_argument(table);
         Failure::new(
             FAILED,

@@ -12,7 +12,7 @@ use std::{fmt, fs, io};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, WaitOptions};
 
-use crate::cli::events::rows::escape;
+use crate::base::text::escape;
 use crate::client::system::boot_ns;
 
 pub const GUARD_NAME: &CStr = c"lock-guard";
@@ -63,6 +63,17 @@ impl fmt::Display for Survivors {
             _ => write!(f, "{} of the command still run; end them", describe(&self.processes))?,
         }
         write!(f, ". If the command changes its user, run `tercet lock` as that user")
+    }
+}
+
+/// Checks that `/proc` shows this process under its own id. Otherwise the search would miss the command's children, and they would run
+/// on without the lock.
+pub fn check_proc() -> Result<(), &'static str> {
+    match fs::read_link("/proc/self") {
+        Ok(id) if id.as_os_str() == std::process::id().to_string().as_str() => Ok(()),
+        _ => Err(
+            "/proc is missing or belongs to another PID namespace; mount it, for example with `unshare --mount-proc`",
+        ),
     }
 }
 

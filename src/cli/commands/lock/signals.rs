@@ -17,7 +17,7 @@ use signal_hook::low_level::siginfo::Cause;
 
 use super::messages::{Order, send};
 use crate::cli::terminal::interrupt::{Interrupt, without_ignored};
-use crate::cli::terminal::output::{finish_stderr, print_stderr};
+use crate::cli::terminal::output::finish_stderr;
 use crate::client::system::boot_ns;
 
 /// These signals ask the command to end.
@@ -49,22 +49,6 @@ pub fn read_numbers(source: impl Read) -> impl Iterator<Item = c_int> {
     BufReader::new(source).bytes().map_while(Result::ok).map(c_int::from)
 }
 
-/// The kernel also sends SIGPIPE and SIGXFSZ for the writes of this process, so they are not passed on.
-fn warn_of_write_signals() -> io::Result<()> {
-    let mut signals = SignalsInfo::<WithOrigin>::new([libc::SIGPIPE, libc::SIGXFSZ])?;
-    std::thread::spawn(move || {
-        for origin in signals.forever() {
-            if origin.process.is_some_and(|sender| sender.pid as u32 != std::process::id()) {
-                print_stderr(format_args!(
-                    "warning: signal {} is not passed on; send it to the command",
-                    origin.signal
-                ));
-            }
-        }
-    });
-    Ok(())
-}
-
 /// The signals that this process has received so far. Clones share them.
 #[derive(Clone, Default)]
 pub struct Received {
@@ -81,7 +65,6 @@ pub struct Received {
 impl Received {
     /// From now on, each signal becomes an order for the guard.
     pub fn pass_on(guard: UnixStream) -> io::Result<Self> {
-        warn_of_write_signals()?;
         let received = Self::default();
         let passed = list_forwarded();
         let (of_keyboard, others): (Vec<c_int>, _) =

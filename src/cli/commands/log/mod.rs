@@ -208,7 +208,6 @@ fn exit_if_closed(error: &io::Error) {
 
 impl Write for Stdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        output::flush_stderr_before_output();
         output::Stdout.write(bytes).inspect_err(exit_if_closed)
     }
 

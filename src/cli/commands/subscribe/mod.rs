@@ -124,11 +124,6 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
 
     let interrupt = Interrupt::install(GRACE)?;
     if options.count == Some(0) {
-        if options.consumer.is_some() {
-            crate::cli::terminal::output::print_stderr(
-                "warning: with --count 0, the consumer is not created; use --until-end to create it",
-            );
-        }
         return Ok(ExitCode::SUCCESS);
     }
     if options.consumer.is_some() {

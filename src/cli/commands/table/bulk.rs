@@ -28,9 +28,6 @@ use crate::{Cluster, Table};
 
 /// `export` prints its lines in pieces of about this size.
 const PIECE_BYTES: usize = 256 << 10;
-const MOVING_TIMERS: &str = "warning: to move timers, first stop the programs that set them. Otherwise \
-    new timers are missing or out of order. Until you drop this table, they fire here too; \
-    the ids of their publishers don't move";
 
 #[derive(Args)]
 pub struct ImportOptions {
@@ -72,7 +69,6 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
     // Only a table of timers, `tercet.later.TOPIC`, has a target topic.
     if target_topic(name).is_some() {
         sort_timers(&mut rows);
-        output::print_stderr(MOVING_TIMERS);
     }
 
     for row in &rows {
@@ -108,7 +104,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     let source = open_rows(options)?;
     let mut publisher = cluster.publisher_for_tables()?;
     interrupt.add_waker(publisher.waker());
-    let rules = Rules { is_json: true, needs_objects: true, ..Rules::default() };
+    let rules = Rules { is_json: true, ..Rules::default() };
     let input = Input::spawn_for(source, rules, &publisher);
     let fields = Fields {
         are_exported: true,

@@ -17,12 +17,11 @@ use serde_json::json;
 
 use self::bulk::ImportOptions;
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
+use crate::base::text::{escape, shown, write_escaped};
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::{parse_delay, parse_timeout};
 use crate::cli::events::place::parse_due_time;
-use crate::cli::events::rows::{
-    RowJson, escape, explain_instant_expiry, write_change, write_escaped, write_row,
-};
+use crate::cli::events::rows::{RowJson, explain_instant_expiry, write_change, write_row};
 use crate::cli::health::tables::{ListedTable, TableList, TablesSize};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
@@ -311,7 +310,7 @@ fn get(options: &RowOptions, offset: Option<u64>) -> Result<bool, Failure> {
 }
 
 fn explain_missing_row(RowOptions { table, key, .. }: &RowOptions) -> Failure {
-    Failure::new(FAILED, format!("the table '{table}' has no key '{}'", escape(key.as_bytes())))
+    Failure::new(FAILED, format!("the table '{table}' has no key '{}'", shown(key.as_bytes())))
 }
 
 fn list_tables(options: &ClusterOptions) -> Result<(), Failure> {
@@ -321,7 +320,7 @@ fn list_tables(options: &ClusterOptions) -> Result<(), Failure> {
     }
     let head = ["TABLE", "ROWS", "BYTES", "STATE OF"].map(str::to_owned).to_vec();
     let rows = list.tables.iter().map(|ListedTable { status: table, owners }| {
-        let [name, owners] = [&table.name, &owners.join(", ")].map(|text| text.escape_debug().to_string());
+        let [name, owners] = [&table.name, &owners.join(", ")].map(escape);
         vec![name, table.rows.to_string(), table.bytes.to_string(), owners]
     });
     output::print_stdout(output::table(&std::iter::once(head).chain(rows).collect::<Vec<_>>()))?;

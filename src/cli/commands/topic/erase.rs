@@ -10,6 +10,7 @@ use super::shared::{list_names, to_time};
 use crate::Cluster;
 use crate::archive::Erased;
 use crate::base::ids::Offset;
+use crate::base::text::shown;
 use crate::base::units::{counted, days_text, size_text, utc_text};
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::health::counter;
@@ -132,7 +133,7 @@ fn list_timer_names(rows: &Rows) -> impl ExactSizeIterator<Item = String> {
 }
 
 fn describe(found: &Found, topic: &str) -> String {
-    let quote = |name: &str| format!("'{}'", name.escape_debug());
+    let quote = |name: &str| format!("'{}'", shown(name));
     let mut text = format!("{} of '{topic}'", counted(found.events, "event", "events"));
     if let Some((first, last)) = found.written_unix_ns {
         text += &format!(", written from {} to {}", utc_text(to_time(first)), utc_text(to_time(last)));

@@ -17,6 +17,7 @@ use super::shared::{warn_if_limited, warn_if_undecided};
 use super::shortening::{Deleted, to_filter};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::last_argument;
+use crate::base::text::{escape, shown};
 use crate::base::units::{counted, days_text, show_bytes};
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::args::parse_delay;
@@ -184,7 +185,7 @@ fn check_pattern(pattern: &str) -> Result<(), Failure> {
     if !is_keep_pattern(pattern) {
         return Err(Failure::usage(format!(
             "bad pattern '{}': use a topic, a prefix that ends in '*', or '{DEAD_LETTERS_PATTERN}'",
-            pattern.escape_debug()
+            shown(pattern)
         )));
     }
     Ok(())
@@ -373,11 +374,7 @@ fn list(cluster: &Cluster, is_json: bool) -> Result<(), Failure> {
     for (at, rule) in rules.rules.iter().enumerate() {
         let size = list.size_of(at).map(|size| [size.events.to_string(), show_bytes(size.bytes)]);
         let cells = [
-            format!(
-                "{}{}",
-                rule.pattern.escape_debug(),
-                if rule.is_remnant() { " (taken over)" } else { "" }
-            ),
+            format!("{}{}", escape(&rule.pattern), if rule.is_remnant() { " (taken over)" } else { "" }),
             describe_age(list.effective_age_ns(rule)),
             rule.keeping.first_offset.to_string(),
         ];

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use crate::base::text::escape;
 use crate::base::units::age_text;
 use crate::base::units::show_bytes;
 use crate::cli::args::connect::{self, ClusterOptions};
@@ -78,6 +79,6 @@ fn list(
 
 fn to_cells(topic: &TopicStatus) -> Vec<String> {
     let numbers = [topic.events, topic.first_offset, topic.last_offset].map(|number| number.to_string());
-    let name = topic.name.escape_debug().to_string();
+    let name = escape(&topic.name);
     std::iter::once(name).chain(numbers).chain([age_text(topic_idle(topic))]).collect()
 }

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::shared::{list_names, to_time};
 use crate::base::ids::Offset;
+use crate::base::text::shown;
 use crate::base::units::{counted, utc_text};
 use crate::client::ArchiveState;
 use crate::entry::{ArchivedTopics, KeepRule, Span, TopicRow};
@@ -179,10 +180,8 @@ impl Deleted {
         let count: u64 = rows().map(|row| row.events).sum();
         let events = counted(count.min(self.offset_count.unwrap_or(count)), "event", "events");
         let bound = if self.offset_count.is_some_and(|offsets| count > offsets) { "at most " } else { "" };
-        let topics = self
-            .topics
-            .iter()
-            .map(|(topic, row)| format!("'{}' ({bound}{})", topic.escape_debug(), row.events));
+        let topics =
+            self.topics.iter().map(|(topic, row)| format!("'{}' ({bound}{})", shown(topic), row.events));
         let from = self
             .first_unix_ns
             .map_or_else(String::new, |first| format!(" the first written at {},", utc_text(to_time(first))));

@@ -9,13 +9,14 @@ use std::marker::PhantomData;
 use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use crate::base::foreign_formats::BYTE_ORDER_MARK;
 use crate::base::limits::{CONDITIONS_MAX, ID_BYTES_MAX, WRITES_MAX};
+use crate::base::text::{BYTE_ORDER_MARK, as_text};
 use crate::cli::args::parse_delay;
 use crate::cli::events::place::parse_due_time;
-use crate::cli::events::rows::escape;
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE};
-use crate::ops::import::event::{Value, choose_bytes, decode_attributes, read_attributes};
+use crate::ops::import::event::{
+    Value, choose_bytes, decode_attributes, explain_json_error, read_attributes,
+};
 use crate::{Due, DueTime, Event, Transaction};
 
 /// The largest transaction fits, even if JSON needs six bytes for each of its bytes.
@@ -157,18 +158,18 @@ fn read_writes<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<WriteJson>, D::
 /// `id_prefix` goes before the id. The error is one line for the user.
 pub fn parse(json: &[u8], id_prefix: &str) -> Result<Transaction, String> {
     let json = json.strip_prefix(BYTE_ORDER_MARK).unwrap_or(json);
-    // The reason can quote the input.
-    parse_object(json, id_prefix).map_err(|reason| format!("bad transaction: {}", escape(reason.as_bytes())))
+    parse_object(json, id_prefix).map_err(|reason| format!("bad transaction: {reason}"))
 }
 
 fn parse_object(json: &[u8], id_prefix: &str) -> Result<Transaction, String> {
-    if !json.trim_ascii_start().starts_with(b"{") {
+    let json = as_text(json).map_err(|error| error.to_string())?;
+    if !json.trim_ascii_start().starts_with('{') {
         return Err(
             r#"use one JSON object, such as {"events":[{"send":{"topic":"t","body":"b"}}]}"#.to_owned()
         );
     }
     let TransactionJson { id, input, require, events } =
-        serde_json::from_slice(json).map_err(|error| error.to_string())?;
+        serde_json::from_str(json).map_err(|error| explain_json_error(&error))?;
     let mut transaction = Transaction::new();
     input.inspect(|input| transaction.input(input));
     if let Some(id) = id {

@@ -16,10 +16,10 @@ use rcgen::KeyPair;
 
 use self::issue::{Certificate, create_ca, create_key, is_complete, issue};
 pub use self::issue::{DAY, Holder};
-use crate::base::pem::separate_sections;
 use crate::cli::args::node::explain_bad_dir_name;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output;
+use crate::net::separate_sections;
 
 const PLAYBOOK: &str = "docs/playbooks/certificates.md";
 /// Each file has this name until it is complete.
@@ -169,7 +169,7 @@ impl CertificateFile {
 fn read_certificate(path: &Path, holder: Option<&Holder>) -> Result<Option<CertificateFile>, Failure> {
     match fs::read(path) {
         Ok(bytes) => {
-            let text = String::from_utf8_lossy(&separate_sections(&bytes)).into_owned();
+            let text = separate_sections(&bytes);
             CertificateFile::new(path.to_owned(), text, "kept", holder).map(Some)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -17,13 +17,14 @@ use super::checks::CHECK_CLIENT_ID;
 use super::inbox::{Inbox, InboxError, Received, SMALL_BYTES};
 use super::socket::{ListenCert, Socket};
 use crate::base::budget::Share;
+use crate::base::text::shown;
 use crate::client::{Client, Error, Readable};
 use crate::kafka::gateway::account::Account;
 use crate::kafka::gateway::fetch::Fetching;
 use crate::kafka::gateway::list_offsets::list_offsets;
 use crate::kafka::gateway::offsets::Groups;
 use crate::kafka::gateway::produce::{PublishError, Publishing};
-use crate::kafka::gateway::warnings::{shown, warn};
+use crate::kafka::gateway::warnings::warn;
 use crate::kafka::gateway::{Access, Gateway, count, topics};
 use crate::kafka::wire::{
     Code, Header, REQUEST_BYTES_MAX, Reader, Refusal, Request, RequestError, Writer, response,

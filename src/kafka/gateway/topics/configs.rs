@@ -12,11 +12,12 @@ use super::rules::Keep;
 use super::settings::{self, CLEANUP_POLICY, DEFAULT_POLICY, RETENTION_MS};
 use super::{Answers, changed_meanwhile};
 use crate::base::clock::NS_PER_MS;
+use crate::base::text::shown;
 use crate::entry::FOREVER_NS;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs};
 use crate::kafka::gateway::created::{TopicSettings, is_changelog};
-use crate::kafka::gateway::warnings::{shown, warn};
+use crate::kafka::gateway::warnings::warn;
 use crate::kafka::wire::response::{Config, Configs};
 use crate::kafka::wire::{Code, ConfigChanges, ConfigQuery, Operation, Refusal};
 

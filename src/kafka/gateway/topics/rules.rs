@@ -8,13 +8,14 @@
 //! `Keep::apply` and `stop_own_rule` change the cluster's rules and the table. `disown_rule` only deletes a row.
 
 use super::retention::read_rules;
+use crate::base::text::shown;
 use crate::base::units::days_text;
 use crate::client::{ArchiveChange, Cluster, Error};
 use crate::entry::{ArchiveRules, FOREVER_NS};
 use crate::kafka::gateway::account::{Account, Needs};
 use crate::kafka::gateway::created::has_no_conflict;
 use crate::kafka::gateway::deletions::Deletion;
-use crate::kafka::gateway::warnings::{shown, warn};
+use crate::kafka::gateway::warnings::warn;
 
 /// The table with a row for each own rule. Only administrators change rules, so ordinary logins need no permission for this table.
 const TABLE: &str = "kafka/rules";

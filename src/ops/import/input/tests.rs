@@ -131,8 +131,9 @@ fn read_error_follows_complete_lines() {
 }
 
 #[test]
-fn foreign_format_is_recognized_across_reads() {
-    let pieces = b"\xff\xfea\0\n\0b\0\n\0".iter().map(|byte| vec![*byte]).collect();
+fn text_is_checked_across_reads() {
+    let pieces = b"\xe2\x82\xac\nb\ncaf\xe9\nd\n".iter().map(|byte| vec![*byte]).collect();
     let (lines, ending) = collect(Pieces(pieces));
-    assert!(lines.is_empty() && matches!(ending, InputEnd::Foreign(_)), "{lines:?} {ending:?}");
+    assert_eq!(lines, ["€".as_bytes(), b"b"]);
+    assert_eq!(ending.to_string(), "line 3 is not UTF-8 text without NUL bytes");
 }
