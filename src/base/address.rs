@@ -3,7 +3,7 @@
 //! This file only parses and prints addresses. It resolves no names.
 
 use std::fmt;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 /// `host:port`. IPv6 addresses are in brackets: `[::1]:9001`.
@@ -58,11 +58,14 @@ impl Address {
         }
     }
 
-    /// Where to listen: at this address, or for a name at all addresses of the machine.
+    /// Where to listen: at this address, or for any name but `localhost` at all addresses of the machine.
     #[must_use]
     pub fn to_listen(&self) -> SocketAddr {
         match self {
             Self::Ip(address) => *address,
+            Self::Name { host, port } if host.trim_end_matches('.').eq_ignore_ascii_case("localhost") => {
+                SocketAddr::from((Ipv4Addr::LOCALHOST, *port))
+            }
             Self::Name { port, .. } => SocketAddr::from((Ipv6Addr::UNSPECIFIED, *port)),
         }
     }
@@ -149,9 +152,11 @@ mod tests {
     }
 
     #[test]
-    fn named_node_listens_on_all_addresses() {
+    fn only_localhost_stays_on_loopback() {
         let listens = |text: &str| text.parse::<Address>().expect(text).to_listen().to_string();
         assert_eq!(listens("node-1:9001"), "[::]:9001");
+        assert_eq!(listens("localhost:9001"), "127.0.0.1:9001");
+        assert_eq!(listens("LocalHost.:9001"), "127.0.0.1:9001");
         assert_eq!(listens("10.0.0.1:9001"), "10.0.0.1:9001");
     }
 }

@@ -20,6 +20,7 @@ const PLACE: &str = "Settings::builder";
 ///     .node(1, "10.0.0.1:9001", "10.0.0.1:9101")
 ///     .node(2, "10.0.0.2:9001", "10.0.0.2:9101")
 ///     .node(3, "10.0.0.3:9001", "10.0.0.3:9101")
+///     .set("security.tls_cert", "/etc/tercet/node.pem")
 ///     .set("log.retention_age", "7d")
 ///     .build()?;
 /// # Ok::<(), tercet::NodeError>(())

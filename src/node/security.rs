@@ -81,11 +81,6 @@ impl Security {
         let mut security = Self::read(settings)?;
         if let Some(Tls { credentials, .. }) = &security.tls {
             tracing::info!("certificate of this node: {}", credentials.get().certificate().fingerprint);
-        } else if security.is_open() {
-            tracing::warn!(
-                "anyone who reaches this node can read and change everything. Create certificates with `tercet certs`; see {}",
-                Document("playbooks/certificates.md")
-            );
         }
         security.log_new_risks();
         Ok(security)
@@ -105,7 +100,16 @@ impl Security {
             read_at: Instant::now(),
             gauges: None,
         };
-        let Some(files) = CredentialFiles::of_node(&settings.security) else { return Ok(security) };
+        let Some(files) = CredentialFiles::of_node(&settings.security) else {
+            if security.is_open() && !settings.security.allow_plaintext {
+                return Err(format!(
+                    "other machines could read and change everything on this node. Create certificates with `tercet certs`, or on a \
+                     private network set security.allow_plaintext = true; see {}",
+                    Document("playbooks/start-a-cluster.md")
+                ));
+            }
+            return Ok(security);
+        };
         let credentials = Credentials::read(&files).map_err(|error| error.to_string())?;
         security.check_owner(&credentials)?;
         let credentials = SharedCredentials::new(credentials);

@@ -73,7 +73,6 @@ fn every_node_has_each_event_once() {
     assert!(table.contains(&format!("\n{dead}: not reachable: ")), "{table}");
 }
 
-/// `localhost` can also be ::1, so the nodes listen at all addresses of the machine.
 fn use_host_names(settings: &mut Settings) {
     for node in &mut settings.nodes {
         for address in [&mut node.client, &mut node.peer] {
@@ -84,7 +83,11 @@ fn use_host_names(settings: &mut Settings) {
 
 #[test]
 fn nodes_start_while_dns_is_down() {
-    let mut cluster = TestCluster::start_with(3, use_host_names);
+    let mut cluster = TestCluster::start_with(3, |settings| {
+        use_host_names(settings);
+        settings.listen.client = Some(settings.own().client.to_listen());
+        settings.listen.peer = Some(settings.own().peer.to_listen());
+    });
     // Longer than a label can be, so no DNS server is asked.
     let unknown = "x".repeat(64);
     for node in &mut cluster.nodes {

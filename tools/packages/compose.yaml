@@ -51,6 +51,9 @@ configs:
       cluster = "compose"
       data_dir = "/var/lib/tercet"
 
+      [security]
+      allow_plaintext = true
+
       [[nodes]]
       id = 1
       client = "tercet-1:9001"

@@ -124,6 +124,7 @@ spec:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             # Without certificates, remove these two and TERCET_TLS_CERT, and the volume `certificates`.
+            # Then set TERCET_SECURITY_ALLOW_PLAINTEXT to "true", and let only your own pods reach the nodes.
             - { name: TERCET_SECURITY_TLS_CERT, value: "/etc/tercet-certificates/$(POD_NAME).pem" }
             - { name: TERCET_SECURITY_CLIENTS, value: "/etc/tercet/clients.toml" }
             # For commands such as `kubectl exec tercet-0 -- tercet status`.

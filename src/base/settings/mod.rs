@@ -55,7 +55,7 @@ settings! {
 
     [listen] ListenSettings, "where this node listens; default: at its own addresses above" {
         "client" client: Option<SocketAddr> = None, Optional(ListenAddress), example "0.0.0.0:9001",
-            "(at all addresses of the machine, if they are host names)";
+            "(at all addresses of the machine, for host names other than localhost)";
         "peer" peer: Option<SocketAddr> = None, Optional(ListenAddress), example "0.0.0.0:9101", "";
         "shared_memory" shared_memory_bytes: Option<usize> = None, Optional(Size(SHARED_RING_BYTES)), example "256KiB",
             "for each direction of a client that spins on this machine: 4KiB to 4MiB; default: off";
@@ -148,7 +148,7 @@ settings! {
         "clients" clients: Option<PathBuf> = None, Optional(FilePath), example "clients.toml",
             "what each client may do; default: only the nodes' own certificates work";
         "allow_plaintext" allow_plaintext: bool = false, TrueOrFalse, example true,
-            "for a migration: also accept connections without TLS, which may do everything";
+            "let other machines connect without TLS, and do everything";
     }
 
     [http] HttpSettings, "health checks and metrics: /livez, /readyz, /metrics; default: off" {
