@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::args::CompareOptions;
 use super::run::QUANTILES;
 use super::setup::{describe_options, read_options};
+use crate::base::text::shown;
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::{output, show};
 
@@ -82,14 +83,14 @@ fn describe_changes(name: &str, old: &Value, new: &Value, warnings: &mut Vec<Str
     let text = |value: &Value| match value {
         Value::Null => "not set".to_owned(),
         Value::Number(number) => number.as_f64().unwrap_or_default().to_string(),
-        Value::String(text) => format!("'{}'", text.escape_debug()),
+        Value::String(text) => format!("'{}'", shown(text)),
         other => other.to_string(),
     };
     if old.is_object() || new.is_object() {
         let fields: BTreeSet<&String> =
             [old, new].iter().flat_map(|it| it.as_object()).flatten().map(|(field, _)| field).collect();
         for field in fields {
-            describe_changes(&field.escape_debug().to_string(), &old[field], &new[field], warnings);
+            describe_changes(&shown(field), &old[field], &new[field], warnings);
         }
     } else if text(old) != text(new) {
         warnings.push(format!("the results differ in {name}: {} and {}", text(old), text(new)));
@@ -100,13 +101,10 @@ fn read(path: &Path) -> Result<Value, Failure> {
     let file = if path.is_dir() { path.join("result.json") } else { path.to_owned() };
     let cannot =
         |error: &dyn std::fmt::Display| Failure::usage(format!("cannot read {}: {error}", file.display()));
-    let result: Value = serde_json::from_slice(&fs::read(&file).map_err(|error| cannot(&error))?)
-        .map_err(|error| cannot(&error))?;
-    if result["achieved_per_s"].is_number() {
-        Ok(result)
-    } else {
-        Err(cannot(&"not a result of `tercet bench`"))
-    }
+    let result = serde_json::from_slice::<Value>(&fs::read(&file).map_err(|error| cannot(&error))?).ok();
+    let result = result.filter(|result| result["achieved_per_s"].is_number());
+    result
+        .ok_or_else(|| cannot(&"not a result of `tercet bench`; name the file result.json, or its directory"))
 }
 
 /// A number that the command compares.
@@ -123,6 +121,8 @@ struct Figure {
 struct Difference {
     /// The step of `--rate ladder`, for example `10%`. Empty for a single measurement.
     step: String,
+    /// The figure describes the subscriber of `--end-to-end`.
+    is_end_to_end: bool,
     figure: &'static str,
     /// The values are microseconds, and lower is better. Otherwise they are events per second, and higher is better.
     is_latency: bool,
@@ -144,33 +144,38 @@ fn compare(before: &Value, after: &Value) -> Vec<Difference> {
     for old in steps(before) {
         // A single measurement has no `step`, so two single measurements match each other.
         let Some(new) = after.iter().find(|new| new["step"] == old["step"]) else { continue };
-        let rate = Figure {
-            name: "events/s",
-            field: "achieved_per_s",
-            field_of_second: "events",
-            is_latency: false,
-        };
-        let quantiles = QUANTILES.iter().map(|quantile| Figure {
-            name: quantile.name,
-            field: quantile.field,
-            field_of_second: quantile.field,
-            is_latency: true,
-        });
-        for Figure { name, field, field_of_second, is_latency } in std::iter::once(rate).chain(quantiles) {
-            let Some(before) = old[field].as_f64() else { continue };
-            let Some(after) = new[field].as_f64() else { continue };
-            let spreads = spread(old, field_of_second).zip(spread(new, field_of_second));
-            differences.push(Difference {
-                step: old["step"].as_str().unwrap_or_default().to_owned(),
-                figure: name,
-                is_latency,
-                before,
-                after,
-                spread: spreads.map(|(old, new)| old.max(new).max(before * DIFFERENCE_MIN)),
-            });
-        }
+        let step = old["step"].as_str().unwrap_or_default();
+        differences.extend(compare_figures(step, false, old, new));
+        differences.extend(compare_figures(step, true, &old["end_to_end"], &new["end_to_end"]));
     }
     differences
+}
+
+/// The figures that both objects have.
+fn compare_figures(step: &str, is_end_to_end: bool, old: &Value, new: &Value) -> Vec<Difference> {
+    let rate =
+        Figure { name: "events/s", field: "achieved_per_s", field_of_second: "events", is_latency: false };
+    let quantiles = QUANTILES.iter().map(|quantile| Figure {
+        name: quantile.name,
+        field: quantile.field,
+        field_of_second: quantile.field,
+        is_latency: true,
+    });
+    let compare_one = |Figure { name, field, field_of_second, is_latency }| {
+        let before = old[field].as_f64()?;
+        let after = new[field].as_f64()?;
+        let spreads = spread(old, field_of_second).zip(spread(new, field_of_second));
+        Some(Difference {
+            step: step.to_owned(),
+            is_end_to_end,
+            figure: name,
+            is_latency,
+            before,
+            after,
+            spread: spreads.map(|(old, new)| old.max(new).max(before * DIFFERENCE_MIN)),
+        })
+    };
+    std::iter::once(rate).chain(quantiles).filter_map(compare_one).collect()
 }
 
 /// The standard deviation of a field over the seconds of a measurement.
@@ -186,6 +191,10 @@ fn spread(result: &Value, field: &str) -> Option<f64> {
 }
 
 impl Difference {
+    fn name(&self) -> String {
+        format!("{}{}", if self.is_end_to_end { "end-to-end " } else { "" }, self.figure)
+    }
+
     fn pct(&self) -> f64 {
         (self.after - self.before) * 100.0 / self.before
     }
@@ -208,13 +217,13 @@ impl Difference {
         let difference =
             if self.pct().is_finite() { format!("{:+.1} %", self.pct()) } else { "-".to_owned() };
         let values = [show(self.before), show(self.after), difference, self.verdict().to_owned()];
-        [self.step.clone(), self.figure.to_owned()].into_iter().chain(values).collect()
+        [self.step.clone(), self.name()].into_iter().chain(values).collect()
     }
 
     fn to_json(&self) -> Value {
         json!({
             "step": self.step,
-            "figure": self.figure,
+            "figure": self.name(),
             "before": self.before,
             "after": self.after,
             "difference_pct": self.pct(),
@@ -231,6 +240,18 @@ mod tests {
         let seconds: Vec<_> =
             p50_of_seconds.iter().map(|p50_us| json!({ "events": achieved, "p50_us": p50_us })).collect();
         json!({ "step": step, "achieved_per_s": achieved, "p50_us": p50_us, "seconds": seconds })
+    }
+
+    #[test]
+    fn latency_of_the_subscriber_is_compared() {
+        let with_subscriber = |p50_us: f64| {
+            let mut whole = result("", 1_000.0, 100.0, &[100.0; 3]);
+            whole["end_to_end"] =
+                json!({ "p50_us": p50_us, "seconds": vec![json!({ "p50_us": p50_us }); 3] });
+            whole
+        };
+        let row = compare(&with_subscriber(100.0), &with_subscriber(10_000.0)).pop().unwrap();
+        assert_eq!((&*row.name(), row.pct(), row.verdict()), ("end-to-end p50", 9_900.0, "worse"));
     }
 
     #[test]

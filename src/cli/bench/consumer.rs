@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 use super::args::BenchOptions;
 use super::target::check_transport;
 use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::cli::terminal::output::print_stderr;
-use crate::{Cluster, Consumer, Error, StartAt};
+use crate::{Cluster, Consumer, StartAt};
 
 /// The longest wait for an event. Then the consumer checks whether the load has ended.
 const WAIT: Duration = Duration::from_millis(20);
@@ -48,7 +47,7 @@ impl LoadConsumer {
         check_transport(wants_shared_memory, "the consumer", uses_shared_memory)
     }
 
-    fn read(&mut self, has_load_ended: &AtomicBool) -> Result<(), Error> {
+    fn read(&mut self, has_load_ended: &AtomicBool) -> Result<(), Failure> {
         while !has_load_ended.load(Ordering::Relaxed) {
             self.consumer.next(WAIT)?;
         }
@@ -56,8 +55,7 @@ impl LoadConsumer {
         let ended = Instant::now();
         while self.consumer.position() <= Some(last) {
             if ended.elapsed() >= CATCH_UP_MAX {
-                print_stderr("warning: the consumer has not kept up, so the result lacks a part of its work");
-                break;
+                return Err(Failure::new(FAILED, "the consumer has not kept up; lower --rate"));
             }
             self.consumer.next(WAIT)?;
         }

@@ -20,6 +20,8 @@ use crate::{Error, Publisher};
 
 /// Events to send before the next poll for acknowledgements.
 const BURST: usize = 256;
+/// The missed events of a connection get about this many different latencies at most.
+const MISSED_VALUES_MAX: u64 = 100_000;
 /// The longest poll. Signals end it early.
 const WAIT: Duration = Duration::from_millis(100);
 
@@ -71,7 +73,7 @@ impl Plan {
 
 /// The results of one connection. 'Measured events' are those due during the measurement.
 pub struct Measured {
-    /// Time from the intended send time to the acknowledgement, for measured events.
+    /// Time from the intended send time to the acknowledgement, for measured events. For a missed event, it ends with the load.
     pub latency: Timeline,
     /// Time from the planned to the actual send, for measured events that did not wait for a full window.
     pub lateness: LatencyRecorder,
@@ -108,6 +110,8 @@ pub struct Generator<'a> {
     interrupt: &'a Interrupt,
     /// All events sent, including the warm-up. This is also the number of the next event.
     sent_count: u64,
+    /// All events acknowledged, including the warm-up.
+    acknowledged_count: u64,
     /// The earliest time of the next send, according to [`Plan::send_interval`].
     send_times: SendTimes,
     /// Set when the publisher has its maximum of events in flight (its *window*), until all due events are sent. The cluster causes that
@@ -143,6 +147,7 @@ impl<'a> Generator<'a> {
             plan,
             interrupt,
             sent_count: 0,
+            acknowledged_count: 0,
             send_times,
             is_window_full: false,
             has_ended: false,
@@ -172,6 +177,7 @@ impl<'a> Generator<'a> {
         if let Some(pace) = self.plan.pace {
             let due = |at| self.plan.due_before(pace, at);
             self.measured.scheduled = due(self.plan.end()) - due(self.plan.warmup);
+            self.record_missed(pace);
         } else {
             self.measured.scheduled = self.measured.sent;
         }
@@ -180,6 +186,20 @@ impl<'a> Generator<'a> {
         // This closes the publisher without waiting. The events in flight count as missed.
         self.publisher.abandon();
         self.measured
+    }
+
+    /// Records each event without an acknowledgement with the time that it has waited. Otherwise an overload would hide its worst events.
+    fn record_missed(&mut self, pace: Pace) {
+        let now = self.plan.start.elapsed();
+        let first = self.acknowledged_count.max(self.plan.due_before(pace, self.plan.warmup));
+        let end = self.plan.due_before(pace, self.plan.end().min(now));
+        // A rate can be far beyond what any machine sends, so neighbours share one value.
+        let step = (end.saturating_sub(first) / MISSED_VALUES_MAX).max(1);
+        for n in (first..end).step_by(step as usize) {
+            let due = self.plan.due(pace, n);
+            let at = due.saturating_sub(self.plan.warmup);
+            self.measured.latency.record_times(at, now.saturating_sub(due), step.min(end - n));
+        }
     }
 
     fn try_turn(&mut self, wait_max: Duration) -> Result<bool, Error> {
@@ -284,6 +304,7 @@ impl<'a> Generator<'a> {
             self.send_times.note_ack(now);
             // A new producer's first sequence is 1.
             let n = ack.sequence - 1;
+            self.acknowledged_count = ack.sequence;
             let intended = match self.plan.pace {
                 Some(pace) => self.plan.due(pace, n),
                 None => burst_time(&mut self.bursts, n),

@@ -17,7 +17,17 @@ const NS_PER_MS: f64 = 1e6;
 const TICKS_PER_HALF_DISTANCE: u32 = 5;
 
 /// The percentile distribution (`.hgrm`). Six decimals resolve nanoseconds.
-pub fn percentiles(latency: &Histogram<u64>) -> String {
+pub fn percentiles(run: &Run) -> String {
+    let comment = describe_problem(run).map(|problem| format!("#[{problem}]\n"));
+    format_percentiles(run.latency.total.histogram()) + &comment.unwrap_or_default()
+}
+
+fn describe_problem(run: &Run) -> Option<String> {
+    let step = if run.label.is_empty() { String::new() } else { format!(" at {}", run.label) };
+    run.check_validity().err().map(|why| format!("not valid{step}: {why}"))
+}
+
+fn format_percentiles(latency: &Histogram<u64>) -> String {
     let mut out =
         format!("{:>12} {:>14} {:>10} {:>14}\n\n", "Value", "Percentile", "TotalCount", "1/(1-Percentile)");
     let mut count = 0;
@@ -54,6 +64,9 @@ pub fn intervals(runs: &[Run]) -> io::Result<Vec<u8>> {
         .with_max_value_divisor(NS_PER_MS)
         .begin_log_with(&mut out, &mut serializer)?;
     for run in runs {
+        if let Some(problem) = describe_problem(run) {
+            log.write_comment(&format!("[{problem}]"))?;
+        }
         let acknowledged = (run.label.clone(), &run.latency);
         let delivered = run.end_to_end.as_ref().map(|delivery| {
             let separator = if run.label.is_empty() { "" } else { "-" };
@@ -79,14 +92,14 @@ mod tests {
     use hdrhistogram::serialization::Deserializer;
     use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 
-    use super::{intervals, percentiles};
+    use super::{Run, format_percentiles, intervals, percentiles};
     use crate::cli::bench::run::tests::run;
 
     #[test]
     fn percentile_file_has_the_format_of_hdrhistogram() {
         let mut latency = Histogram::<u64>::new(3).unwrap();
         (1..=1_000).for_each(|ms| latency.record(ms * 1_000_000).unwrap());
-        let text = percentiles(&latency);
+        let text = format_percentiles(&latency);
         let rows: Vec<Vec<f64>> = text
             .lines()
             .skip(2)
@@ -112,7 +125,16 @@ mod tests {
     fn percentile_file_resolves_nanoseconds() {
         let mut latency = Histogram::<u64>::new(3).unwrap();
         latency.record(1_234).unwrap();
-        assert!(percentiles(&latency).contains("\n    0.001234 "));
+        assert!(format_percentiles(&latency).contains("\n    0.001234 "));
+    }
+
+    #[test]
+    fn files_of_an_overload_say_not_valid() {
+        let overload = Run { sent: 10, ..run() };
+        assert!(!percentiles(&run()).contains("not valid"));
+        assert!(percentiles(&overload).contains("\n#[not valid: the rate was missed"));
+        let log = String::from_utf8(intervals(&[overload]).unwrap()).unwrap();
+        assert!(log.contains("\n#[not valid: the rate was missed"), "{log}");
     }
 
     #[test]

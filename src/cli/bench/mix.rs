@@ -21,6 +21,11 @@ pub const KEPT_TOPIC: &str = "bench.kept";
 const TABLE: &str = "bench.rows";
 const TIMERS_TOPIC: &str = "bench.timers";
 
+/// Whether only the benchmark writes this topic.
+pub fn is_own_topic(topic: &str) -> bool {
+    [TOPIC, KEPT_TOPIC, TABLE, TIMERS_TOPIC].contains(&crate::entry::strip_later(topic))
+}
+
 /// The number of different keys of the rows.
 const KEYS: u64 = 100_000;
 const TIMER_DELAY: Duration = Duration::from_millis(500);

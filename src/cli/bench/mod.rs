@@ -60,11 +60,8 @@ pub fn run(options: &BenchOptions) -> Outcome {
         // This adds an archive rule to the started nodes. With `--servers`, it only checks that a rule exists.
         target.ensure_kept()?;
     }
-    if options.mix.ids > 0.0 && options.servers.is_some() {
-        output::print_stderr(
-            "warning: the cluster remembers a limited number of ids, so this load makes it forget those of other programs; their \
-             repeated events are then stored again",
-        );
+    if options.servers.is_some() && !options.yes {
+        target.check_harmless(options.mix.ids > 0.0)?;
     }
 
     let mut report = Report::begin(&target, environment, setup)?;
@@ -168,7 +165,7 @@ fn measure(
 
 fn write_files(dir: &Path, report: &Report) -> std::io::Result<()> {
     write_durably(&dir.join("result.json"), format!("{:#}\n", report.to_json()))?;
-    write_durably(&dir.join("latency.hgrm"), logs::percentiles(report.headline().latency.total.histogram()))?;
+    write_durably(&dir.join("latency.hgrm"), logs::percentiles(report.headline()))?;
     write_durably(&dir.join("latency.hlog"), logs::intervals(&report.runs)?)?;
     write_durably(&dir.join("report.html"), html::page(report))
 }

@@ -1,6 +1,6 @@
 //! The result of one measurement, and whether it is valid.
 //!
-//! Latencies alone can mislead: they lack the events that were never acknowledged, and they include the delays of a busy generator.
+//! Latencies alone can mislead: they understate those of events that were never acknowledged, and they include the delays of a busy generator.
 //! So [`Run::check_validity`] refuses a run that has missed its rate, lost a connection, or sent its events late.
 //!
 //! This file only computes and formats; `load.rs` measures.
@@ -235,7 +235,7 @@ impl Run {
         if self.fallbacks > 0 {
             return Err(format!("{} of {} connections left shared memory", self.fallbacks, self.connections));
         }
-        if latency.count == 0 {
+        if self.acknowledged == 0 {
             return Err("no event was acknowledged".to_owned());
         }
 
@@ -267,10 +267,10 @@ impl Run {
 
     pub fn to_json(&self) -> Map<String, Value> {
         let mut object = latency_json(&self.latency.total.summary());
-        let seconds = self.latency.by_second().map(|second| latency_json(&second.summary()));
         let end_to_end = self.end_to_end.as_ref().map(|delivery| {
             let mut object = latency_json(&delivery.latency.total.summary());
             object.insert("node_id".to_owned(), delivery.node_id.into());
+            object.insert("seconds".to_owned(), seconds_json(&delivery.latency));
             object
         });
         let kill = self.kill.as_ref().map(|kill| {
@@ -301,7 +301,7 @@ impl Run {
             "nodes": self.costs.nodes.iter().map(NodeCost::to_json).collect::<Vec<_>>(),
             "end_to_end": end_to_end,
             "leader_kill": kill,
-            "seconds": seconds.collect::<Vec<_>>(),
+            "seconds": seconds_json(&self.latency),
             "slots": {
                 "started_unix_s": self.started.as_secs_f64(),
                 "duration_s": self.latency.slot.as_secs_f64(),
@@ -319,6 +319,10 @@ impl Run {
 
 fn us(ns: u64) -> f64 {
     ns as f64 / 1e3
+}
+
+fn seconds_json(latency: &Timeline) -> Value {
+    latency.by_second().map(|second| latency_json(&second.summary())).collect()
 }
 
 fn latency_json(latency: &LatencySummary) -> Map<String, Value> {
@@ -381,7 +385,7 @@ pub mod tests {
             (Run { late_p99_ns: 2_600_000, ..run() }, "this machine was too busy"),
             (Run { fallbacks: 1, ..run() }, "left shared memory"),
             (Run { failures: 1, ..run() }, "connections failed"),
-            (Run { latency: Timeline::new(DURATION), ..run() }, "no event was acknowledged"),
+            (Run { acknowledged: 0, ..run() }, "no event was acknowledged"),
         ];
         for (run, expected) in broken {
             let why = run.check_validity().unwrap_err();

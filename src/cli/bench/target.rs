@@ -10,15 +10,18 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use super::args::BenchOptions;
-use super::mix::KEPT_TOPIC;
+use super::mix::{KEPT_TOPIC, is_own_topic};
 use super::setup::OwnCluster;
+use crate::base::text::shown;
 use crate::cli::args::connect::{self, TlsOptions};
+use crate::cli::health::counter;
 use crate::cli::local::cluster::NodeProcesses;
 use crate::cli::local::processes::{self, Usage};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output;
 use crate::client::ArchiveChange;
 use crate::entry::FOREVER_NS;
+use crate::metrics::names;
 use crate::{Cluster, NodeStatus};
 
 /// The timeout of the clients. It also limits the wait for the last acknowledgements, and for a restarted node.
@@ -101,6 +104,31 @@ impl Target {
             )));
         }
         Ok(())
+    }
+
+    /// Refuses a cluster in which the load could delete other programs' events, or displace their ids.
+    pub fn check_harmless(&self, sends_ids: bool) -> Result<(), Failure> {
+        let statuses = self.cluster.status()?;
+        let mut answers = statuses.iter().flat_map(|(_, status)| status);
+        let harm = if answers.any(|status| counter(status, names::RETENTION_BYTES) != u64::MAX) {
+            "push events out of the log, because log.retention_bytes is set"
+        } else if sends_ids {
+            "make the cluster forget or refuse ids"
+        } else {
+            return Ok(());
+        };
+        // Other clients don't see all topics.
+        let victim = match self.cluster.is_administrator()? {
+            true => {
+                self.cluster.topics("*")?.into_iter().map(|topic| topic.name).find(|name| !is_own_topic(name))
+            }
+            false => Some("*".to_owned()),
+        };
+        let Some(topic) = victim else { return Ok(()) };
+        Err(Failure::usage(format!(
+            "the load can {harm}; that can affect the topic '{}'. Measure another cluster, or add --yes",
+            shown(topic)
+        )))
     }
 
     /// A cluster whose clients use only this node.

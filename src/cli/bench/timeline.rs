@@ -30,11 +30,15 @@ impl Timeline {
 
     /// Records the latency of an event that was due `at` after the start of the measurement.
     pub fn record(&mut self, at: Duration, latency: Duration) {
+        self.record_times(at, latency, 1);
+    }
+
+    pub fn record_times(&mut self, at: Duration, latency: Duration, count: u64) {
         let latency_ns = latency.as_nanos() as u64;
-        self.total.record_ns(latency_ns);
+        self.total.record_ns_times(latency_ns, count);
         let place = (at.as_nanos() / self.slot.as_nanos()) as usize;
         if let Some(slot) = self.slots.get_mut(place) {
-            *slot.entry(round(latency_ns)).or_default() += 1;
+            *slot.entry(round(latency_ns)).or_default() += count;
         }
     }
 

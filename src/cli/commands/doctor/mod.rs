@@ -52,6 +52,8 @@ pub struct DoctorOptions {
 const SPIN_TIME: Duration = Duration::from_secs(1);
 /// A longer pause of a busy thread delays events noticeably.
 const GAP_NS_MAX: u64 = 1_000_000;
+/// From this share of time in pauses on, the processor limits the latency.
+const PAUSED_PCT_MAX: f64 = 25.0;
 /// A slower median flush gets advice. A disk with a write cache that survives a power failure is faster.
 const FLUSH_NS_MAX: u64 = 5_000_000;
 /// Flushes count as uneven if their p99 exceeds both this multiple of the median and `FLUSH_NS_MAX`.
@@ -81,7 +83,8 @@ pub fn run(options: &DoctorOptions) -> Outcome {
         format!("{} MiB/s", show::count(limits.disk_bytes_per_s / 1048576.0)),
     ));
     checks.extend(peers.iter().map(RoundTrips::check));
-    checks.push(check_gaps(&measure::scheduler_gaps(SPIN_TIME)));
+    let gaps = measure::scheduler_gaps(SPIN_TIME);
+    checks.push(check_gaps(&gaps));
     checks.extend(host.checks(&dir));
     let cores = Cores::read(&host, find_node(&host, &dir));
     let threads = settings.as_ref().map(|settings| &settings.threads);
@@ -90,7 +93,7 @@ pub fn run(options: &DoctorOptions) -> Outcome {
     checks.extend(settings.as_ref().map(check_certificate));
 
     let durability = settings.as_ref().map_or(Durability::Disk, |settings| settings.log.durability);
-    let expected = Expected::new(&limits, &peers, durability);
+    let expected = Expected::new(&limits, &peers, durability).with_pauses(gaps.lost_pct);
     if options.json {
         let checks: Vec<Value> = checks.iter().map(Check::to_json).collect();
         output::print_json(&json!({
@@ -124,8 +127,10 @@ fn check_certificate(settings: &Settings) -> Check {
             Check::new(name, file.display().to_string(), advice.as_deref())
         }
         None if settings.is_reachable_from_other_machines() => {
-            let advice = "anyone who reaches this node can read and change everything: create certificates with `tercet certs`";
-            Check::new(name, "none", Some(advice))
+            let advice = check_security(settings).err().unwrap_or_else(|| {
+                "anyone who reaches this node can read and change everything: create certificates with `tercet certs`".to_owned()
+            });
+            Check::new(name, "none", Some(&advice))
         }
         None => Check::good(name, "none, but only this machine can connect"),
     }
@@ -179,6 +184,11 @@ impl Expected {
             limited_by: if flush.p50_ns > 2 * network.p50_ns { "disk" } else { "network" },
         }
     }
+
+    /// An event needs several threads, so frequent pauses delay most events more than the disk and the network do.
+    fn with_pauses(self, paused_pct: f64) -> Self {
+        if paused_pct >= PAUSED_PCT_MAX { Self { limited_by: "processor", ..self } } else { self }
+    }
 }
 
 fn print_text(checks: &[Check], expected: &Expected) -> Result<(), Failure> {
@@ -226,6 +236,9 @@ mod tests {
         assert_eq!((expected.p50_ns, expected.limited_by), (2_400, "network"));
         let expected = Expected::new(&limits, &[peer(100)], Durability::Memory);
         assert_eq!((expected.p50_ns, expected.limited_by), (200, "network"));
+        let expected = expected.with_pauses(0.5);
+        assert_eq!(expected.limited_by, "network");
+        assert_eq!(expected.with_pauses(88.0).limited_by, "processor");
     }
 
     #[test]
