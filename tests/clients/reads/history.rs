@@ -335,11 +335,8 @@ impl History {
     fn pick_kept_event(&mut self) -> Option<Event> {
         let is_kept = |event: &Event| self.model.rules.iter().any(|rule| selects(rule, &event.topic));
         let is_timer_or_row = |event: &Event| event.topic.ends_with(DELAYED_TOPIC) || event.topic == TABLE;
-        let kept = self
-            .model
-            .events
-            .iter()
-            .filter(|it| it.is_stored() && !it.is_erased && is_kept(it) && !is_timer_or_row(it));
+        let kept =
+            self.model.events.iter().filter(|it| it.is_stored() && is_kept(it) && !is_timer_or_row(it));
         let kept = Vec::from_iter(kept);
         (!kept.is_empty()).then(|| self.choices.pick(&kept).clone())
     }

@@ -34,9 +34,9 @@ pub struct Event {
 }
 
 impl Event {
-    /// The log keeps an erased event until it is trimmed.
+    /// Whether readers can get the event.
     pub fn is_stored(&self) -> bool {
-        self.fate == Fate::InLog || (self.fate == Fate::Archived && !self.is_erased)
+        matches!(self.fate, Fate::InLog | Fate::Archived) && !self.is_erased
     }
 
     /// Readers get no error for an erased event.

@@ -136,12 +136,10 @@ fn erased_retry_is_not_repeated() {
     tercet(&cluster, "topic erase pay --key eve --yes").expect_code(0);
     let retried = retry("");
     assert_eq!(retried["published"], 2);
-    assert!(retried["warnings"].to_string().contains("whose events are erased"), "{retried}");
     assert!(!cluster.nodes[0].stderr().contains("refused"), "{}", cluster.nodes[0].stderr());
-    for (certificate, is_partial) in [(&clerk, true), (&admin, false)] {
+    for (certificate, code) in [(&clerk, 1), (&admin, 0)] {
         use_certificate(Some(certificate.clone()));
-        let preview = tercet(&cluster, "topic erase pay --key bob");
-        assert_eq!(preview.stderr.contains("no administrator"), is_partial, "{}", preview.stderr);
+        tercet(&cluster, "topic erase pay --key bob").expect_code(code);
     }
 }
 
@@ -263,7 +261,7 @@ fn update_notes_erased_events_until_its_log_loses_them() {
     let backup = back_up(&cluster);
     tercet(&cluster, "topic erase mail --key bob --yes").expect_code(0);
     update(&cluster, "").expect_line("the log of this backup can have erased events");
-    assert_eq!(export(&backup), ["ada", "bob"]);
+    assert_eq!(export(&backup), ["ada"]);
 
     cluster.nodes[0].kill();
     let settings = fs::read_to_string(cluster.nodes[0].config()).unwrap();
@@ -526,14 +524,16 @@ fn assert_updates_keep_the_orders(mut cluster: TestCluster) {
 #[test]
 fn erasure_from_before_the_upgrade_must_be_repeated() {
     let cluster = start_old_data("erasure-c8fbfd8f", keep_briefly);
-    let is_incomplete = |flags: &str| {
+    let is_gone = || {
         publish(&client(&cluster), "other", &["filler"]);
-        tercet(&cluster, &format!("topic erase users --key ada{flags}"))
-            .text()
-            .contains("snapshots can have one")
+        let erased = tercet(&cluster, "topic erase users --key ada --json");
+        erased.code == Some(0) && erased.json()["is_gone"] == true
     };
-    wait_for("the upgrade", || is_incomplete("").then_some(()));
-    wait_for("a complete erasure", || (!is_incomplete(" --yes")).then_some(()));
+    wait_for("the upgrade", || {
+        (tercet(&cluster, "topic erase users --key ada --yes").code == Some(0)).then_some(())
+    });
+    wait_for("a complete erasure", || is_gone().then_some(()));
+    assert!(!super::archive::has_text(&cluster.nodes[0].data_dir, "secret"));
 }
 
 #[test]

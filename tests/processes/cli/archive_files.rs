@@ -83,8 +83,10 @@ fn erasure_waits_for_a_stopped_node() {
     publish_order(&cluster, "second-key", None);
     cluster.wait_deleted(offset + 1);
     cluster.nodes[2].kill();
-    tercet(&cluster, "topic erase orders --key first-key --yes");
-    tercet(&cluster, "topic erase orders --key second-key --yes");
+    for key in ["first-key", "second-key"] {
+        super::archive::tercet(&cluster, &format!("topic erase orders --key {key} --yes --timeout 2s"))
+            .expect_code(3);
+    }
     // Now no rule keeps an event from before the erasures.
     tercet(&cluster, "topic keep orders --stop --yes");
     wait_for("two clean nodes", || {

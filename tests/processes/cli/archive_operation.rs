@@ -89,9 +89,13 @@ fn erasure_reaches_recycled_segments() {
 }
 
 #[test]
-fn late_dead_letter_is_not_recycled() {
+fn late_dead_letter_leaves_no_bytes() {
     let cluster = TestCluster::start_with(1, keep_one_second);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
     let order = publish_order(&cluster.servers(), "secret");
+    let mut slow =
+        super::archive::client(&cluster).consumer("slow", tercet::StartAt::Earliest, "orders").unwrap();
+    slow.begin(LIMIT).unwrap().unwrap();
     tercet(&cluster, "topic erase orders --all --yes").expect_code(0);
     cluster.wait_deleted(order);
     let data_dir = &cluster.nodes[0].data_dir;
@@ -99,19 +103,8 @@ fn late_dead_letter_is_not_recycled() {
     for _ in 0..3 {
         cluster.wait_deleted(publish_order(&cluster.servers(), "later"));
     }
-
-    let offset = order.to_string();
-    let attributes = [("tercet.topic", &b"orders"[..]), ("tercet.offset", offset.as_bytes())];
-    // Later entries overwrite the start of a recycled file.
-    let body = format!("{}secret", " ".repeat(20_000));
-    let client = super::archive::client(&cluster);
-    for (producer, topic) in [("slow", "slow.dead-letter"), ("slow/retry", "orders")] {
-        let mut publisher = client.publisher(producer).unwrap();
-        publisher.send(tercet::Event::new(topic, &body).with_attributes(&attributes)).unwrap();
-        publisher.flush().unwrap();
-        cluster.wait_deleted(client.last_offset().unwrap().unwrap());
-        wait_for("no copy", || find_text(data_dir, "secret").is_empty().then_some(()));
-    }
+    slow.fail(tercet::Reject::new("secret")).and_then(|()| slow.flush()).unwrap();
+    assert_eq!(find_text(data_dir, "secret"), [] as [PathBuf; 0]);
 }
 
 #[test]

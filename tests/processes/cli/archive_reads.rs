@@ -453,19 +453,6 @@ fn attempts_of_an_erased_event_give_up_no_other() {
 }
 
 #[test]
-fn erasure_names_retried_events_that_it_cannot_trace() {
-    let cluster = TestCluster::start_with(1, keep_briefly);
-    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
-    archive_orders(&cluster, &["ada"]);
-    let copy =
-        tercet::Event::new("orders.new", "order of ada").with_attributes(&[("tercet.dead_letter", b"2")]);
-    client(&cluster).anonymous_publisher().unwrap().publish(copy).unwrap();
-    tercet(&cluster, "topic erase orders.new --offset 1 --yes").expect_code(0);
-    let checked = tercet(&cluster, "topic erase orders.new --offset 1").expect_code(0).stderr;
-    assert!(checked.contains("may be its copy"), "{checked}");
-}
-
-#[test]
 fn backup_without_segments_still_exports_its_archive() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
@@ -482,17 +469,6 @@ fn backup_without_segments_still_exports_its_archive() {
     let exported = run("export").expect_code(4);
     assert!(exported.text().contains("order of ada"));
     assert!(exported.stderr.starts_with("warning: the output can lack events"), "{exported:?}");
-}
-
-#[test]
-fn erasure_of_copies_names_the_events_that_stay() {
-    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
-    let publish =
-        ["publish", "--servers", &cluster.servers(), "--topic", "mail", "--after", "1ms", "--name", "ada"];
-    crate::cluster::run_with(&publish, b"secret\n").expect_code(0);
-    tercet(&cluster, "subscribe --topic mail --count 1").expect_code(0);
-    let shown = tercet(&cluster, "topic erase tercet.later.mail --key ada").expect_code(2).stderr;
-    assert!(shown.contains("stay until you erase them in 'mail': offsets 3"), "{shown}");
 }
 
 #[test]

@@ -15,28 +15,21 @@ use super::archive_upgrades::{start_old_data, unpack_node};
 use crate::cluster::{TestCluster, copy_dir, wait_for};
 
 #[test]
-fn restored_erasure_is_incomplete_while_snapshots_can_have_its_row() {
-    for is_before_erasure in [false, true] {
-        let mut cluster =
-            TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
-        let mut users = client(&cluster).table("users").unwrap();
-        let point = users.put("ada", "secret").unwrap().to_string();
-        if is_before_erasure {
-            users.delete("ada").unwrap();
-        }
-        tercet(&cluster, "topic erase users --key ada --yes").expect_code(0);
-        let backup = back_up(&cluster);
-        let flags = if is_before_erasure { &["--until", &point][..] } else { &[] };
-        let restored = restore(&mut cluster, &backup, flags).expect_code(0);
-        assert_eq!(restored.stderr.contains("rows and timers are those of the point"), is_before_erasure);
-        cluster.nodes[0].start();
-        client(&cluster).table("users").unwrap().delete("ada").unwrap();
-        let is_incomplete = |flags: &str| {
-            let erased = tercet(&cluster, &format!("topic erase users --key ada{flags}")).expect_code(0);
-            erased.text().contains("snapshots can have one")
-        };
-        assert_eq!(["", " --yes", ""].map(is_incomplete), [true, false, false]);
-    }
+fn row_from_before_its_erasure_is_not_gone() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+    let point = client(&cluster).table("users").unwrap().put("ada", "secret").unwrap().to_string();
+    tercet(&cluster, "topic erase users --key ada --yes").expect_code(0);
+    let backup = back_up(&cluster);
+    restore(&mut cluster, &backup, &["--until", &point])
+        .expect_code(0)
+        .expect_note("repeat the later erasures");
+    cluster.nodes[0].start();
+    let has_row = |flags: &str| {
+        let erased = tercet(&cluster, &format!("topic erase users --key ada{flags}")).expect_code(0);
+        erased.text().contains("rows or timers still have their data")
+    };
+    assert_eq!(["", " --yes", ""].map(has_row), [true, false, false]);
+    assert!(client(&cluster).table("users").unwrap().get("ada").unwrap().is_none());
 }
 
 #[test]

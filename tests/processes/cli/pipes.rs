@@ -17,9 +17,6 @@ use crate::cluster::{TestCluster, run, signal_pid, tercet, wait_for};
 /// Most commands reach their input and output in this time. Otherwise a test proves less, but never fails.
 const START_TIME: Duration = Duration::from_millis(300);
 
-/// A command enlarges a full pipe up to this size.
-const PIPE_BYTES_MAX: usize = 1 << 20;
-
 /// A pipe that is full, and doesn't block. Also returns how many bytes it has.
 fn fill_pipe() -> (PipeReader, PipeWriter, usize) {
     fill_pipe_of(64 << 10)
@@ -35,12 +32,6 @@ fn fill_pipe_of(capacity: usize) -> (PipeReader, PipeWriter, usize) {
         filled += written;
     }
     (reader, writer, filled)
-}
-
-/// Starts a command with `both` as its stdout and its stderr.
-fn start_with_one_pipe(arguments: &[&str], both: PipeWriter) -> Child {
-    let stdout = both.try_clone().expect("a descriptor");
-    tercet().args(arguments).stdout(stdout).stderr(both).spawn().expect("the binary starts")
 }
 
 /// Runs a command whose stdout is full at first. Returns what it prints.
@@ -84,111 +75,41 @@ fn non_blocking_pipes_are_awaited() {
 }
 
 #[test]
-fn lost_help_is_reported() {
-    for flag in ["--help", "--version"] {
-        let (_unread, stdout, _) = fill_pipe();
-        let warned = tercet().arg(flag).stdout(stdout).output().expect("a child");
-        let reason = String::from_utf8_lossy(&warned.stderr);
-        assert!(warned.status.success() && reason.starts_with("warning: cannot print the help"), "{reason}");
-    }
-}
-
-#[test]
-fn longer_timeout_awaits_a_full_stderr() {
+fn command_awaits_a_full_stderr() {
     let verify = ["log", "verify", "--data-dir", "missing"];
     for is_non_blocking in [false, true] {
-        let (mut reader, writer, filled) = fill_pipe_of(PIPE_BYTES_MAX);
+        let (mut reader, writer, filled) = fill_pipe();
         ioctl_fionbio(&writer, is_non_blocking).expect("a mode");
-        let child = tercet().args(verify).env("TERCET_STDERR_TIMEOUT", "1h").stderr(writer).spawn();
-        // By default, the command would drop its last lines in this time.
+        let child = tercet().args(verify).stderr(writer).spawn();
         std::thread::sleep(4 * START_TIME);
         let mut printed = String::new();
         reader.read_to_string(&mut printed).expect("an output");
         assert_eq!(child.expect("the binary starts").wait().expect("a child").code(), Some(2));
         assert!(printed[filled..].starts_with("tercet: missing does not exist"), "{}", &printed[filled..]);
     }
-
-    let refused = tercet().args(verify).env("TERCET_STDERR_TIMEOUT", "long").output().expect("a child");
-    let reason = String::from_utf8_lossy(&refused.stderr);
-    assert!(refused.status.code() == Some(2) && reason.contains("TERCET_STDERR_TIMEOUT: 'long'"), "{reason}");
-}
-
-/// A script can ignore the pipe, and use only the exit code.
-#[test]
-fn command_ends_with_an_unread_pipe() {
-    let (_unread, both, _) = fill_pipe_of(PIPE_BYTES_MAX);
-    let mut child = start_with_one_pipe(&["log", "verify", "--data-dir", "missing"], both);
-    assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(2));
-}
-
-#[test]
-fn last_lines_outlive_the_command() {
-    let verify = ["log", "verify", "--data-dir", "missing"];
-    let started = [PIPE_BYTES_MAX / 16, PIPE_BYTES_MAX / 2].map(|capacity| {
-        let (pager, both, filled) = fill_pipe_of(capacity);
-        (start_with_one_pipe(&verify, both), pager, filled)
-    });
-    let [with_reserve, without_reserve] = started.map(|(mut child, mut pager, filled)| {
-        assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(2));
-        let mut printed = String::new();
-        pager.read_to_string(&mut printed).expect("an output");
-        printed.split_off(filled)
-    });
-    assert!(with_reserve.starts_with("tercet: missing does not exist"), "{with_reserve}");
-    assert_eq!(with_reserve.lines().count(), 1, "{with_reserve}");
-    let warning = without_reserve.strip_prefix(&with_reserve).expect("the same error");
-    assert!(warning.contains("later messages may be dropped"), "{warning}");
-}
-
-#[test]
-fn exported_events_wait_for_their_warning() {
-    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
-    cluster.publish("an event\n".repeat(3000));
-    run(&["topic", "erase", "t", "--all", "--yes", "--servers", &cluster.servers()]).expect_code(0);
-    cluster.nodes[0].stop();
-    let data_dir = cluster.nodes[0].data_dir.display().to_string();
-    let export = ["log", "export", "--from", "2", "--data-dir", &data_dir];
-    let (mut pager, both, filled) = fill_pipe();
-    let mut paged = start_with_one_pipe(&export, both);
-    std::thread::sleep(4 * START_TIME);
-
-    // When this export ends, the pager has paused for longer than the limit for an unread stderr.
-    let (_unread, stderr, _) = fill_pipe_of(PIPE_BYTES_MAX);
-    let mut apart = tercet().args(export).stdout(Stdio::null()).stderr(stderr).spawn().expect("a child");
-    assert_eq!(wait_for("its end", || apart.try_wait().expect("a child")).code(), Some(0));
-
-    let mut printed = String::new();
-    pager.read_to_string(&mut printed).expect("an output");
-    assert_eq!(paged.wait().expect("a child").code(), Some(0));
-    let mut lines = printed[filled..].lines();
-    assert!(lines.next().is_some_and(|line| line.starts_with("warning: the output has erased events")));
-    assert_eq!(lines.count(), 2999);
 }
 
 #[test]
 fn interrupted_consumer_does_not_wait_for_stderr() {
     let cluster = TestCluster::start(1);
     cluster.publish(format!("{:150}\n", "x").repeat(3000));
-    let (unread, stderr, filled) = fill_pipe();
+    let (_unread, stderr, _) = fill_pipe();
     ioctl_fionbio(&stderr, false).expect("a mode");
     let (mut events, stdout) = pipe().expect("a pipe");
     let subscribe = ["subscribe", "--consumer", "c", "--servers", &cluster.servers()];
-    let child =
-        tercet().args(subscribe).env("TERCET_STDERR_TIMEOUT", "1h").stdout(stdout).stderr(stderr).spawn();
+    let child = tercet().args(subscribe).stdout(stdout).stderr(stderr).spawn();
     let mut child = child.expect("the binary starts");
     events.read_exact(&mut [0]).expect("an event");
     std::thread::sleep(START_TIME);
     signal_pid(child.id(), Signal::TERM);
     assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(5));
-    assert_eq!(fcntl_getpipe_size(&unread), Ok(filled), "a larger pipe could let more events through");
 }
 
 #[test]
 fn failed_server_does_not_wait_for_stderr() {
     let (_reader, writer, _) = fill_pipe();
     let arguments = ["node", "--config", "missing.toml"];
-    let mut node =
-        tercet().args(arguments).env("TERCET_STDERR_TIMEOUT", "1h").stderr(writer).spawn().expect("a child");
+    let mut node = tercet().args(arguments).stderr(writer).spawn().expect("a child");
     assert_eq!(wait_for("its end", || node.try_wait().expect("a child")).code(), Some(2));
 }
 

@@ -165,18 +165,13 @@ fn export_brings_no_erased_event_back() {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada", "eve", "bob"]);
     tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
-    export(&mut cluster, &[]).expect_line("warning: the output has erased events");
-    let exported = export(&mut cluster, &["--from", "3", "--skip-erased"]);
-    assert_eq!(Vec::from_iter(exported.json_lines().iter().map(|event| &event["offset"])), [4, 5, 6]);
-    exported.expect_line("left out 1 erased event");
-
-    // The output doesn't fit into the pipe, so `head` ends the export early.
-    cluster.publish(format!("{}\n", "x".repeat(900_000)));
-    cluster.nodes[0].stop();
-    let mut shell = std::process::Command::new("sh");
-    shell.args(["-c", r#""$@" | head -n 3"#, "sh"]).args(TERCET);
-    shell.args(["log", "export", "--uncommitted", "--data-dir"]).arg(&cluster.nodes[0].data_dir);
-    spawn_program(&mut shell).wait().expect_line("has erased events");
+    let mut list_offsets = |options: &[&str]| {
+        let exported = export(&mut cluster, &[&["--from", "3"], options].concat());
+        Vec::from_iter(exported.json_lines().iter().map(|event| event["offset"].clone()))
+    };
+    assert_eq!(list_offsets(&[]), [4, 5, 6]);
+    assert_eq!(list_offsets(&["--skip-erased"]), [4, 5, 6]);
+    assert_eq!(list_offsets(&["--skip-erased=false"]), [3, 4, 5, 6]);
 }
 
 /// Erases an order, changes the entry before the erasure, and expects that the export warns before its first event.
@@ -324,12 +319,10 @@ fn erasure_covers_the_retried_row_of_a_timer() {
     reject(&client(&cluster), "tercet.later.pay", 1);
     tercet(&cluster, "consumer retry scores").expect_code(0);
     tercet(&cluster, "timer cancel pay ada").expect_code(0);
-    let by_offset = tercet(&cluster, "topic erase pay --offset 1").stderr;
-    assert!(by_offset.contains("check the offsets 4 in the topic of its timers"), "{by_offset}");
     tercet(&cluster, "topic erase pay --key ada --yes").expect_code(0);
     let mut left = export(&mut cluster, &["--skip-erased"]).json_lines();
     left.retain(|event| event["topic"] != "tercet.retry.scores");
-    assert_eq!(Vec::from_iter(left.iter().map(|event| &event["topic"])), ["scores.dead-letter"]);
+    assert_eq!(left, [] as [serde_json::Value; 0]);
 }
 
 #[test]

@@ -135,7 +135,7 @@ fn later_erasure_explains_another_cluster_id() {
     cluster.publish("secret\n");
     let index = cluster.wait_in_sync()[2]["last_index"].to_string();
     cluster.nodes[2].stop();
-    command(&cluster, "topic erase t --all --yes", b"").expect_code(0);
+    command(&cluster, "topic erase t --all --yes --timeout 2s", b"").expect_code(3);
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     let restore_as = |source: usize, target: usize| {
         let dir = cluster.path(&format!("new-{source}-{target}"));

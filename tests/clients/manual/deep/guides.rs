@@ -151,8 +151,8 @@ fn retention() {
     terminal.start("tercet subscribe").wait_for_part("1.0842").expect_part("customer-17");
     terminal.start("topic erase").wait_for_part("this deletes 1 event");
     // The event is still in the log.
-    terminal.run("topic erase").expect_part("being erased");
-    terminal.run("topic erase").expect_part("being erased");
+    terminal.run("topic erase").expect_part("Their bytes stay");
+    terminal.run("topic erase").expect_part("Their bytes stay");
     terminal.assert_all_used_except(&[]);
 }
 

@@ -143,7 +143,7 @@ fn disk_full() {
     };
     assert!(is_readable(&terminal));
     terminal.run("topic erase");
-    wait_for("the erasure", || (!is_readable(&terminal)).then_some(()));
+    assert!(!is_readable(&terminal));
     terminal.run("--stop");
     assert!(!terminal.shell("tercet topic keep").text().contains("90d"));
     terminal.assert_all_used_except(&[]);

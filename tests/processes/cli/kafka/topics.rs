@@ -86,9 +86,23 @@ fn fetch_leaves_out_what_was_erased_after_the_last_one() {
     client.send(&one_record);
     client.receive(|response| response.take(response.rest().len()).map(drop));
     tercet(&cluster, "topic erase orders.new --key bob --yes").expect_code(0);
-    // This lets the gateway read the rules at once.
-    gateway.connect().list_offset("orders.new", -1).expect("an offset");
     assert_eq!(client.read("orders.new", orders[0].0 + 1, 1), orders[2..]);
+}
+
+#[test]
+fn erased_records_of_the_log_are_not_fetched() {
+    let cluster = TestCluster::start(1);
+    let orders = crate::cli::archive::publish_orders(&cluster, &["ada", "bob", "cyd"]);
+    let gateway = Gateway::start(&cluster);
+    let mut client = gateway.connect();
+    assert_eq!(client.read("orders.new", 1, 3), orders);
+    for key in ["ada", "cyd"] {
+        tercet(&cluster, &format!("topic erase orders.new --key {key} --yes")).expect_code(0);
+    }
+    assert_eq!(client.read("orders.new", 1, 1), orders[1..2]);
+    wait_for("a high watermark that a reader reaches", || {
+        (client.list_offset("orders.new", -1) == Ok(orders[1].0 as i64 + 1)).then_some(())
+    });
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use super::Web;
 use crate::cli::archive::{archive_orders, keep_briefly, tercet};
 use crate::cli::archive_reads::{archive_with_wrong_clock, format_now};
+use crate::cli::erasures::{MARK, erase_mark, spread_mark};
 use crate::cli::selections::{publish_names, start_trimmed};
 use crate::cluster::TestCluster;
 
@@ -188,4 +189,23 @@ fn end_without_a_leader_needs_a_single_node() {
     let read = |servers: &str| crate::cluster::run(&["subscribe", "--until-end", "--servers", servers]);
     assert_eq!(read(&cluster.servers()).expect_code(3).text(), "");
     assert_eq!(read(&cluster.server(0)).expect_code(0).expect_line("no leader within").text(), "a\n");
+}
+
+#[test]
+fn erased_text_is_in_no_answer() {
+    let cluster = TestCluster::start(1);
+    spread_mark(&cluster);
+    let web = Web::start(&cluster, &[]);
+    let paths = [
+        "events",
+        "events?last=20",
+        "events?topic=tercet.later.*",
+        "tables/users",
+        "tables/users/ada",
+        "timers",
+    ];
+    let search = || paths.map(|path| web.get(&format!("/v1/{path}")).1.contains(MARK));
+    assert_eq!(search(), [true; 6]);
+    erase_mark(&cluster);
+    assert_eq!(search(), [false; 6]);
 }
