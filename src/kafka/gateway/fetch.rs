@@ -104,6 +104,12 @@ impl<'a> Fetching<'a> {
         let mut all = self.begin(account, request, size);
         let topics: Vec<_> =
             all.iter().filter(|reading| reading.cursor.is_ok()).map(|reading| reading.topic).collect();
+        // The subscriber of a client that is behind has read ahead. It must not serve events that were erased before this request.
+        // `keep_recent` below reports a failure.
+        account.ends.update_if_due(&topics);
+        if all.iter().any(|reading| reading.subscriber.is_some() && reading.is_behind(account)) {
+            let _ = account.ends.update(&topics);
+        }
         let first = self.turn % all.len().max(1);
         self.turn += 1;
         all.rotate_left(first);

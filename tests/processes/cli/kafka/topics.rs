@@ -100,9 +100,7 @@ fn erased_records_of_the_log_are_not_fetched() {
         tercet(&cluster, &format!("topic erase orders.new --key {key} --yes")).expect_code(0);
     }
     assert_eq!(client.read("orders.new", 1, 1), orders[1..2]);
-    wait_for("a high watermark that a reader reaches", || {
-        (client.list_offset("orders.new", -1) == Ok(orders[1].0 as i64 + 1)).then_some(())
-    });
+    assert_eq!(client.fetch("orders.new", orders[1].0 + 1).expect("an answer").0, []);
 }
 
 #[test]
