@@ -222,8 +222,15 @@ impl KeepFilter {
         any_selection(event.topic, offset, event.attributes, |selection| offset < self.find_end(selection))
     }
 
-    /// Whether a new dead letter or retry contains an erased event.
-    pub fn is_copy_of_erased(&self, event: &EventView<'_>) -> bool {
+    /// Whether a new dead letter contains an erased event. An erasure of earlier letters doesn't count.
+    pub fn is_letter_of_erased(&self, letter: &EventView<'_>) -> bool {
+        any_selection(letter.topic, NEVER, letter.attributes, |selection| {
+            selection.topic != letter.topic && selection.original < self.find_end(selection)
+        })
+    }
+
+    /// Whether a new retry repeats an erased event.
+    pub fn is_retry_of_erased(&self, event: &EventView<'_>) -> bool {
         any_selection(event.topic, NEVER, event.attributes, |selection| {
             selection.original < self.find_end(selection)
         })

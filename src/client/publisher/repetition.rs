@@ -258,8 +258,12 @@ impl Repetition {
             return Ok(());
         };
         if stored[place].count < unverified.blocks[place].count {
-            if cluster.archive_state().map_err(explain)?.log_start > unverified.first_offset.max(Offset(1)) {
+            let state = cluster.archive_state().map_err(explain)?;
+            if state.log_start > unverified.first_offset.max(Offset(1)) {
                 return Err(cannot_compare(DELETED.to_owned()));
+            }
+            if state.rules.newest_erasure().is_some_and(|erasure| erasure.before > unverified.first_offset) {
+                return Err(cannot_compare(ERASED.to_owned()));
             }
             if unverified.has_forgotten_id {
                 return Err(cannot_compare(FORGOTTEN.to_owned()));
@@ -271,4 +275,5 @@ impl Repetition {
 }
 
 const DELETED: &str = "retention has deleted them";
+const ERASED: &str = "some are missing, and may be erased";
 const FORGOTTEN: &str = "some had known ids, which the cluster has forgotten since";

@@ -117,9 +117,8 @@ pub(super) fn find_timer_links(
     linked: &BTreeSet<Offset>,
 ) -> Result<BTreeSet<Offset>, Error> {
     let mut links = BTreeSet::new();
-    let (Erased::Offset(named), Some(table)) = (target.erased, target.timer_table()) else {
-        return Ok(links);
-    };
+    let Erased::Offset(named) = target.erased else { return Ok(links) };
+    let Some(table) = target.timer_table() else { return Ok(links) };
     visit_stored(cluster, &table, WHOLE_LOG, |delete| {
         let row =
             delete.attributes.find_offset(EXPIRED_ATTRIBUTE).filter(|_| delete.producer == TIMERS_PRODUCER);
@@ -129,6 +128,15 @@ pub(super) fn find_timer_links(
     })?;
     links.remove(&named);
     Ok(links)
+}
+
+/// Whether a timer has published an event of the target at `first` or later.
+pub(super) fn has_fired_since(cluster: &Cluster, target: Target<'_>, first: Offset) -> Result<bool, Error> {
+    let mut has_fired = false;
+    visit_stored(cluster, target.topic, Span::new(first, NEVER), |event| {
+        has_fired |= event.producer == TIMERS_PRODUCER && target.selects(event, &BTreeSet::new());
+    })?;
+    Ok(has_fired)
 }
 
 impl Found {

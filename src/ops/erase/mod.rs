@@ -58,9 +58,10 @@ pub fn erase(cluster: &Cluster, target: Target<'_>, mut linked: BTreeSet<Offset>
         let Some(erasure) = target.find_erasure(&cluster.archive_state()?) else { return Ok(()) };
         let rows = Rows::find(cluster, target, &linked, erasure.before)?;
         rows.delete(cluster, target)?;
-        // The named timer may have fired instead.
+        // A timer may have fired since the erasure was stored.
         unerased = &found::find_timer_links(cluster, target, &linked)? - &linked;
-        if rows.is_empty() && unerased.is_empty() {
+        if rows.is_empty() && unerased.is_empty() && !found::has_fired_since(cluster, target, erasure.before)?
+        {
             return Ok(());
         }
         linked.extend(&unerased);
@@ -101,7 +102,12 @@ pub fn list_holders(state: &ArchiveState, erasure: Option<Erasure>, rows: &Rows)
         // Each snapshot has the rows, and snapshots are in the log.
         _ if !rows.is_empty() => true,
         Some(erasure) => !report.is_clean_of(&erasure),
-        // Snapshots and recycled files can have an event that retention has deleted. Only its own erasure rules that out.
-        None => state.log_start > Offset(1),
+        None => may_have_hidden_copies(state),
     })
+}
+
+/// Whether files can have events that no search finds, because retention has deleted them or another erasure hides them. Only an event's
+/// own erasure rules that out.
+pub fn may_have_hidden_copies(state: &ArchiveState) -> bool {
+    state.log_start > Offset(1) || state.rules.newest_erasure().is_some()
 }

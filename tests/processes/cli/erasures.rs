@@ -197,6 +197,44 @@ fn retry_leaves_out_erased_letters() {
 }
 
 #[test]
+fn letter_after_erased_letters_is_whole() {
+    let cluster = TestCluster::start(1);
+    publish_orders(&cluster, &["ada"]);
+    for _ in 0..2 {
+        reject(&client(&cluster), "orders.*", 1);
+        assert_eq!(tercet(&cluster, "consumer retry scores --json").json()["published"], 1);
+        erase_as_json(&cluster, "scores.dead-letter --all --yes");
+    }
+}
+
+#[test]
+fn hidden_event_neither_waits_nor_is_gone() {
+    let cluster = TestCluster::start(1);
+    publish_orders(&cluster, &["ada", "bob"]);
+    tercet(&cluster, "subscribe --topic orders.new --consumer payer --count 1").expect_code(0);
+    erase_as_json(&cluster, "orders.new --all --yes");
+    assert_eq!(erase_as_json(&cluster, "orders.new --key bob")["is_gone"], false);
+    let list = tercet(&cluster, "consumer list").expect_code(0).text();
+    assert!(list.contains(" none"), "{list}");
+}
+
+#[test]
+fn timers_that_fire_meanwhile_are_erased() {
+    let cluster = TestCluster::start(1);
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    for key in ["ada", "bob", "cyd"] {
+        let attributes = [("key", key.as_bytes())];
+        for delay_ms in 0..300 {
+            let due = Due::after(Duration::from_millis(delay_ms));
+            publisher.send_later(Event::new("orders", MARK).with_attributes(&attributes), due).unwrap();
+        }
+        publisher.flush().unwrap();
+        erase_as_json(&cluster, &format!("orders --key {key} --yes"));
+        assert_eq!(tercet(&cluster, "subscribe --topic orders --until-end").text(), "");
+    }
+}
+
+#[test]
 fn offset_deletes_only_the_current_row() {
     let cluster = TestCluster::start(1);
     let mut users = client(&cluster).table("users").unwrap();

@@ -28,7 +28,7 @@ impl<C: Clock> Publishing<C> {
         let erasures = self.follow_erasures(cx)?;
         let mut blanked = Vec::with_capacity(outputs.len());
         for output in checked_events(outputs) {
-            if output.topic.ends_with(DEAD_LETTER_SUFFIX) && erasures.is_copy_of_erased(&output) {
+            if output.topic.ends_with(DEAD_LETTER_SUFFIX) && erasures.is_letter_of_erased(&output) {
                 output.encode_blank_letter(&mut blanked);
             } else {
                 blanked.extend(output.encoded);
@@ -39,7 +39,7 @@ impl<C: Clock> Publishing<C> {
 
     pub fn retries_erased_event(&mut self, frame: &PublishFrame, cx: &Context) -> bool {
         let is_erased = |erasures: &KeepFilter| {
-            checked_events(&frame.events).any(|event| erasures.is_copy_of_erased(&event))
+            checked_events(&frame.events).any(|event| erasures.is_retry_of_erased(&event))
         };
         cx.newest_rules.newest_erasure().is_some()
             && self.producers.name_of(frame.producer_id).is_some_and(|name| name.ends_with(RETRY_SUFFIX))

@@ -83,8 +83,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         return report(cluster, options, target, &found);
     }
 
-    // Files can have copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
-    let may_have_copies = state.log_start > Offset(1);
+    let may_have_copies = erase::may_have_hidden_copies(&state);
     if !found.is_empty() {
         output::print_stderr(format_args!("erasing {}. {STAY_DUPLICATES}", describe(&found, topic)));
     }
@@ -101,7 +100,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
 fn explain_no_event(topic: &str, may_have_copies: bool) -> Failure {
     let mut line = format!("'{topic}' has no such event; check the topic, and its key or offset");
     if may_have_copies {
-        line += ". If retention has deleted one, its last copies are being erased";
+        line += ". If one was deleted or erased before, its last copies are being erased";
     }
     Failure::new(FAILED, line)
 }
@@ -205,7 +204,7 @@ fn report(
     let mut line = match erasure {
         None if holders.is_empty() => format!("the cluster has no such event of '{topic}'"),
         None => format!(
-            "readers get no such event of '{topic}', but if retention has deleted one, files of the nodes {holders:?} can still have \
+            "readers get no such event of '{topic}', but if one was deleted or erased, files of the nodes {holders:?} can still have \
              it. To make sure, add --yes"
         ),
         Some(Erasure { before, .. }) if !rows.is_empty() => {

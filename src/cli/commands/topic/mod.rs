@@ -24,7 +24,8 @@ use crate::{Cluster, TopicStatus};
 pub enum TopicCommand {
     /// Show the topics, ordered by name
     #[command(
-        after_help = "Deleted events don't count, but archived ones do. IDLE is the time since the last event. The cluster must have a leader.\n\
+        after_help = "The counts are those of the stored events, in the log and the archive. An erased event is stored until the log is trimmed.\n\
+IDLE is the time since the last event. The cluster must have a leader.\n\
 The leader counts the events, or the node in --servers if there is only one."
     )]
     List(TopicListOptions),
