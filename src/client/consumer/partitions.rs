@@ -13,7 +13,7 @@
 //! A set of partitions is a `u64` with one bit for each partition. A partition's *backlog* is the events that the log had at its opening.
 //! Only those can have crashed an earlier program.
 
-use super::retry_policy::Attempts;
+use super::retry_policy::{Attempts, USUAL_MAX};
 use crate::base::ids::Offset;
 use crate::entry::partitions_in;
 use crate::protocol::client::{ConsumerOpened, Suspects};
@@ -210,8 +210,15 @@ impl Partitions {
         self.outage |= set;
     }
 
-    pub const fn end_outage(&mut self) {
-        self.outage = 0;
+    /// The running events have succeeded. An event that has used up its usual attempts in the outage stays in it, or it would be given up
+    /// without another attempt.
+    pub fn end_outage(&mut self) {
+        let needs_outage = |partition: &usize| {
+            let Partition { position, attempted, attempts, .. } = self.list[*partition];
+            attempted >= position && attempts >= USUAL_MAX
+        };
+        let remaining = partitions_in(self.outage & !self.running).filter(needs_outage);
+        self.outage = remaining.fold(0, |set, partition| set | 1 << partition);
     }
 
     /// Those of `set` that are in the state `from` get the state `to`. To open one, use [`open`](Self::open).

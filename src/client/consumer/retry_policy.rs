@@ -14,7 +14,7 @@ use std::time::Duration;
 const PAUSES: [Duration; 4] =
     [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(10)];
 /// By default, an event is given up after this many attempts.
-const USUAL_MAX: u32 = 5;
+pub const USUAL_MAX: u32 = 5;
 /// The pauses between this many attempts take 10 minutes.
 const OUTAGE_MAX: u32 = 64;
 /// After this many crashes, the next program announces its first events.

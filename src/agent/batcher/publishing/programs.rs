@@ -4,7 +4,7 @@
 //! each request of a program names the *suspects*: the events that may be to blame if it is the last request. The next program learns at its
 //! opening how many programs have crashed, and whether one has crashed in an attempt at the event at its position.
 //!
-//! No event is to blame if the program was replaced, had run for a while, or was waiting for the cluster. This state is only in the
+//! No event is to blame if the program was replaced, had made progress for a while, or was waiting for the cluster. This state is only in the
 //! leader's memory. After an election, a bad event needs more crashes, but an outage of the cluster never makes a dead letter.
 
 use std::collections::BTreeMap;
@@ -14,8 +14,8 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::{Offset, ProducerId};
 use crate::protocol::client::Suspects;
 
-/// Only a crash within this time after the start counts. A program begins with the event that ended the last one, so a bad event crashes it
-/// early.
+/// A program begins with the event that ended the last one. So a crash counts only within this time after the start, or if the program has
+/// made no progress.
 const START_NS: u64 = 60 * NS_PER_S;
 /// A program sends refused outputs again within this time.
 const REFUSED_NS: u64 = 2 * NS_PER_S;
@@ -37,7 +37,9 @@ struct Program {
     /// The suspects and the position of its last request.
     suspects: Suspects,
     position: Offset,
-    /// The connection has closed within `START_NS` after `opened_ns`, and not just after a refusal.
+    /// Its position has moved since its first request.
+    has_progress: bool,
+    /// The connection has closed early or without progress, and not just after a refusal.
     has_crashed: bool,
 }
 
@@ -48,6 +50,7 @@ impl Program {
             opened_ns,
             suspects: Suspects::Backlog,
             position: Offset::ZERO,
+            has_progress: false,
             has_crashed: false,
         }
     }
@@ -110,7 +113,9 @@ impl Programs {
         crashes.event = None;
         // Late requests of an old connection don't matter.
         if connection.generation >= program.connection.generation {
-            *program = Program { suspects, position, ..Program::new(connection, program.opened_ns) };
+            let has_progress = program.has_progress || (Offset(1)..position).contains(&program.position);
+            *program =
+                Program { suspects, position, has_progress, ..Program::new(connection, program.opened_ns) };
         }
     }
 
@@ -148,7 +153,8 @@ impl Programs {
         let was_waiting = self.refused_ns.get(&connection).is_some_and(|at_ns| now_ns < at_ns + REFUSED_NS);
         let program = self.all.get_mut(&id).map(|consumer| &mut consumer.program);
         if let Some(program) = program.filter(|program| program.connection == connection) {
-            program.has_crashed = now_ns < program.opened_ns + START_NS && !was_waiting;
+            let is_at_start = now_ns < program.opened_ns + START_NS || !program.has_progress;
+            program.has_crashed = is_at_start && !was_waiting;
         }
     }
 
@@ -208,6 +214,7 @@ mod tests {
         let mut leader = Leader::default();
         let mut attempt = |number, at_s, end_s: Option<u64>| {
             let found = leader.open(number, at_s);
+            leader.0.note_request(CONSUMER, connection(number), EVENT.prev(), Suspects::Event, 0);
             leader.advance(number, Suspects::Event);
             end_s.into_iter().for_each(|end_s| leader.close(number, end_s));
             found
@@ -219,6 +226,15 @@ mod tests {
         leader.advance(40, Suspects::Event);
         leader.close(4, 202);
         assert_eq!(leader.open(5, 203), crashes(1, None), "it has connected again");
+    }
+
+    #[test]
+    fn late_end_without_progress_is_a_crash() {
+        let mut leader = Leader::default();
+        leader.advance(1, Suspects::Event);
+        leader.advance(1, Suspects::Event);
+        leader.close(1, 600);
+        assert_eq!(leader.open(2, 600), crashes(1, Some(EVENT)));
     }
 
     #[test]

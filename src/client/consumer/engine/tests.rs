@@ -126,6 +126,14 @@ fn outage_is_stored_until_an_event_succeeds() {
 }
 
 #[test]
+fn end_of_an_outage_gives_up_no_event() {
+    let failing = ConsumerOpened { attempts: 5, is_outage: true, position: Offset(2), ..OPENED };
+    let engine = &mut open(&[ConsumerOpened { is_outage: true, ..OPENED }, failing]);
+    succeed(engine, event(0, 1));
+    assert_eq!(engine.admit(event(1, 2), SINGLE), Admission::Pause);
+}
+
+#[test]
 fn crashes_begin_an_outage_only_in_their_partition() {
     let engine = &mut open(&[ConsumerOpened { attempts: 5, crashes: 7, ..OPENED }, OPENED]);
     engine.give_up(event(0, 1), Cause::Crash, no_outputs());
