@@ -1,5 +1,6 @@
 //! Reads the small files that a running program reloads, and writes small files that must survive a power cut.
 
+use std::io::Read as _;
 use std::io::Write;
 use std::path::Path;
 use std::{fs, io};
@@ -23,6 +24,21 @@ pub fn read_regular_file(path: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has over 4 MiB; check the path"));
     }
     fs::read(path)
+}
+
+/// Reads a file or a pipe that must be small.
+///
+/// # Errors
+/// It has more bytes, or can't be read.
+pub fn read_at_most(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if fs::File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            format!("it has over {bytes_max} bytes; check the path"),
+        ));
+    }
+    Ok(bytes)
 }
 
 /// Makes it durable that this name exists, or that it doesn't.

@@ -166,6 +166,13 @@ impl From<TlsError> for io::Error {
     }
 }
 
+/// Lets each section of a PEM file start a line. The parser would skip one that follows a byte order mark, or a joined file without a
+/// final newline.
+#[must_use]
+pub fn separate_sections(pem: &[u8]) -> String {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ")
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::{Duration, SystemTime};

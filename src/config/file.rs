@@ -68,7 +68,7 @@ impl<'a> File<'a> {
     }
 
     fn unknown_key(self, offset: usize, key: &str, known: &[String]) -> ConfigError {
-        let table = self.table_header(offset).map_or(String::new(), |table| format!(" in {table}"));
+        let table = self.table_header(offset).map_or(String::new(), |table| format!(" in {}", shown(table)));
         let known = match known {
             [_] | [_, _] => format!("only {}", known.join(" or ")),
             _ => format!("one of {}", known.join(", ")),

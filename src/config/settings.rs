@@ -118,7 +118,7 @@ impl Settings {
         let listen = &self.listen;
         let client = listen.client.unwrap_or_else(|| own.client.to_listen());
         let peer = listen.peer.unwrap_or_else(|| own.peer.to_listen());
-        [client, peer].iter().any(|address| !address.ip().is_loopback())
+        [client, peer].iter().any(|address| !address.ip().to_canonical().is_loopback())
     }
 
     /// The addresses of all listed nodes.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use super::error::ConfigError;
 use super::file::File;
 use super::raw::{Flag, RawSettings, VARIABLE_PREFIX, variable_name};
+use crate::base::files::read_at_most;
 use crate::base::settings::rows;
 use crate::base::text::as_text;
 
@@ -85,11 +86,7 @@ impl Sources {
         let Some(path) = &self.file else { return Ok(None) };
         let file = path.display().to_string();
         let unreadable = |problem: String| ConfigError::Unreadable { file: file.clone(), problem };
-        let bytes = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
-        if bytes > FILE_BYTES_MAX {
-            return Err(unreadable(format!("it has {bytes} bytes; the maximum is {FILE_BYTES_MAX}")));
-        }
-        let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
+        let bytes = read_at_most(path, FILE_BYTES_MAX).map_err(|error| unreadable(error.to_string()))?;
         let text = as_text(&bytes).map_err(|error| unreadable(format!("{error}; save the file as UTF-8")))?;
         Ok(Some(LoadedFile { name: file, text: text.to_owned() }))
     }

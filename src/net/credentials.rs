@@ -28,7 +28,7 @@ use webpki::{KeyUsage, anchor_from_trusted_cert};
 use super::CredentialFiles;
 use crate::base::files::read_regular_file;
 use crate::base::shell::shell_word;
-use crate::base::tls::{Certificate, Validity};
+use crate::base::tls::{Certificate, Validity, separate_sections};
 
 const DAMAGED: &str = "it is incomplete or damaged; copy it again";
 
@@ -347,13 +347,6 @@ pub(super) fn explain_certificate_error(error: &webpki::Error) -> String {
         error => return format!("the certificate has an error: {error}"),
     };
     text.to_owned()
-}
-
-/// Lets each section of a PEM file start a line. The parser would skip one that follows a byte order mark, or a joined file without a
-/// final newline.
-#[must_use]
-pub fn separate_sections(pem: &[u8]) -> String {
-    String::from_utf8_lossy(pem).replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ")
 }
 
 /// The contents of the files with the certificate, the key and the CAs.

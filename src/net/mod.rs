@@ -32,7 +32,7 @@ use std::path::PathBuf;
 use crate::base::settings::SecuritySettings;
 pub use close_order::raise_listener;
 #[cfg(feature = "cli")]
-pub use credentials::{read_server_config, separate_sections};
+pub use credentials::read_server_config;
 pub use in_buffer::{InBuffer, OverLimit, ReadOutcome, ReadUntil, SharedBytes};
 pub use listener::{BindError, bind_listener};
 pub use mio_net::{AgentReadiness, MioNet, MioStream, SharedCredentials};

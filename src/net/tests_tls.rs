@@ -352,8 +352,11 @@ fn unusable_files_are_explained() {
         let text = Credentials::read(&file.clone().into()).unwrap_err().to_string();
         text.replace(&file.display().to_string(), "bad.pem")
     };
-    assert_eq!(error(""), "cannot use bad.pem: it has no private key");
-    assert_eq!(error(&section(&first, 0)), "cannot use bad.pem: it has no private key");
+    assert_eq!(error(""), "cannot use bad.pem: it has no private key in the format PEM, as UTF-8 text");
+    assert_eq!(
+        error(&section(&first, 0)),
+        "cannot use bad.pem: it has no private key in the format PEM, as UTF-8 text"
+    );
     let without_ca = section(&first, 0) + &section(&first, 1);
     assert_eq!(
         error(&without_ca),

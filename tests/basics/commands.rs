@@ -122,7 +122,8 @@ fn subscribe_selects_by_topic_and_offset() {
     let cluster = TestCluster::start(1);
     let servers = cluster.servers();
     let to = |topic: &'static str, producer: &'static str| {
-        ["publish", "--servers", &servers, "--topic", topic, "--producer", producer].map(str::to_owned)
+        ["publish", "--servers", &servers, "--topic", topic, "--producer", producer, "--raw"]
+            .map(str::to_owned)
     };
     let send = |topic, producer, bytes: &[u8]| {
         let arguments = to(topic, producer);

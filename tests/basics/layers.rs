@@ -18,7 +18,7 @@ const RULES: &[(&str, &[&str])] = &[
     ("stream", &["base", "entry"]),
     ("metrics", &["base"]),
     ("net", &["base"]),
-    ("http", &["net"]),
+    ("http", &["base", "net"]),
     ("kafka::wire", &["base", "entry"]),
     ("kafka::gateway", &["base", "entry", "net", "metrics", "http", "client", "kafka::wire"]),
     ("log", &["base", "entry", "raft"]),

@@ -8,10 +8,12 @@
 //! replaces later.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::filter_groups::FilterGroups;
 use super::search::{MatchSpan, STEPS_MAX, Search};
 use crate::agent::rings::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
+use crate::archive::KeepFilter;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{EntryView, EventView, Retry, consumer_of, partition_of, split_partition};
 use crate::log::{Disk, ListHeader};
@@ -19,7 +21,7 @@ use crate::protocol::client::Waiting;
 use crate::stream::TopicFilter;
 
 /// If more consumers are remembered, all are forgotten, and their searches restart from their positions.
-const REMEMBERED_MAX: usize = 4096;
+const REMEMBERED_MAX: usize = 1 << 17;
 
 /// For each consumer: its filter and positions at the last search, and the first event that may wait.
 #[derive(Default)]
@@ -142,10 +144,11 @@ impl<D: Disk> Search<'_, D> {
 
         let log_start = self.log_start;
         let mut groups = group_unfinished(scans, |_| true);
+        let erasures = &mut KeepFilter::new(Arc::clone(self.archive.rules()));
         let mut left = unfinished(scans).count();
         let mut read_to = first;
         let has_more = self.read_piece(first, |entry| {
-            left -= scan_entry(entry, scans, &mut groups, log_start, log_time_ns);
+            left -= scan_entry(entry, scans, &mut groups, erasures, log_start, log_time_ns);
             read_to = entry.header().next_offset();
             left > 0
         })?;
@@ -242,6 +245,7 @@ fn scan_entry(
     entry: &EntryView<'_>,
     scans: &mut [Scan<'_>],
     groups: &mut FilterGroups,
+    erasures: &mut KeepFilter,
     log_start: Offset,
     log_time_ns: u64,
 ) -> usize {
@@ -249,7 +253,7 @@ fn scan_entry(
     // The age is at least 1, because the age zero stands for a consumer without waiting events.
     let age_ns = log_time_ns.saturating_sub(entry.header().log_time_ns).max(1);
     let mut ended = 0;
-    for (offset, event) in &events {
+    for (offset, event) in events.iter().filter(|(offset, event)| !erasures.hides(*offset, event)) {
         let producer = || events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
         groups.visit_selecting(event.topic, |_, group| {
             group.places.retain(|place| {

@@ -41,7 +41,7 @@ impl RawValue {
 
     fn is_not(&self, expected: &str) -> String {
         let found = match self {
-            Self::Text { text, .. } => format!("the text \"{text}\""),
+            Self::Text { text, .. } => format!("the text \"{}\"", shown(text)),
             Self::Integer(number) => format!("the number {number}"),
             Self::Integers(_) => "a list".to_owned(),
             Self::Boolean(_) => "true or false".to_owned(),

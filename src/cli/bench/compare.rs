@@ -4,7 +4,6 @@
 //! each difference with the spread of that figure from second to second, and calls a smaller difference noise. It only reads files.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -13,10 +12,13 @@ use serde_json::{Value, json};
 use super::args::CompareOptions;
 use super::run::QUANTILES;
 use super::setup::{describe_options, read_options};
+use crate::base::files::read_at_most;
 use crate::base::text::shown;
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::{output, show};
 
+/// A result grows by under 400 bytes for each second, so this is enough for two days.
+const RESULT_BYTES_MAX: u64 = 64 << 20;
 /// A measurement with fewer seconds has too few values for a standard deviation.
 const SECONDS_MIN: usize = 3;
 /// A difference up to this share of the first value is always noise. At a fixed rate, the events per second have almost no spread.
@@ -101,7 +103,10 @@ fn read(path: &Path) -> Result<Value, Failure> {
     let file = if path.is_dir() { path.join("result.json") } else { path.to_owned() };
     let cannot =
         |error: &dyn std::fmt::Display| Failure::usage(format!("cannot read {}: {error}", file.display()));
-    let result = serde_json::from_slice::<Value>(&fs::read(&file).map_err(|error| cannot(&error))?).ok();
+    let result = serde_json::from_slice::<Value>(
+        &read_at_most(&file, RESULT_BYTES_MAX).map_err(|error| cannot(&error))?,
+    )
+    .ok();
     let result = result.filter(|result| result["achieved_per_s"].is_number());
     result
         .ok_or_else(|| cannot(&"not a result of `tercet bench`; name the file result.json, or its directory"))

@@ -73,8 +73,10 @@ impl Plan {
 
 /// The results of one connection. 'Measured events' are those due during the measurement.
 pub struct Measured {
-    /// Time from the intended send time to the acknowledgement, for measured events. For a missed event, it ends with the load.
+    /// Time from the intended send time to the acknowledgement, for measured events.
     pub latency: Timeline,
+    /// For the measured events without an acknowledgement: the time that they have waited until the end of the load.
+    pub missed: Timeline,
     /// Time from the planned to the actual send, for measured events that did not wait for a full window.
     pub lateness: LatencyRecorder,
     /// The number of measured events, whether they were sent or not.
@@ -129,6 +131,7 @@ impl<'a> Generator<'a> {
     pub fn new(publisher: Publisher, events: EventSource, plan: Plan, interrupt: &'a Interrupt) -> Self {
         let measured = Measured {
             latency: Timeline::new(plan.duration),
+            missed: Timeline::new(plan.duration),
             lateness: LatencyRecorder::new(),
             scheduled: 0,
             sent: 0,
@@ -198,7 +201,7 @@ impl<'a> Generator<'a> {
         for n in (first..end).step_by(step as usize) {
             let due = self.plan.due(pace, n);
             let at = due.saturating_sub(self.plan.warmup);
-            self.measured.latency.record_times(at, now.saturating_sub(due), step.min(end - n));
+            self.measured.missed.record_times(at, now.saturating_sub(due), step.min(end - n));
         }
     }
 

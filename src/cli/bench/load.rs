@@ -87,7 +87,10 @@ pub fn measure(
     if interrupt.is_set() {
         return Err(Failure::new(INTERRUPTED, "interrupted before the end of the measurement"));
     }
-    let Loaded { measured, delivery: end_to_end } = loaded.map_err(panicked)??;
+    let Loaded { measured, delivery: mut end_to_end } = loaded.map_err(panicked)??;
+    if let Some(delivery) = &mut end_to_end {
+        measured.iter().for_each(|one| delivery.latency.merge(&one.missed));
+    }
     let Observed { costs, kill, stages } = watched?;
     for error in measured.iter().filter_map(|measured| measured.failure.as_ref()) {
         output::print_stderr(format_args!("tercet: a connection failed: {error}"));

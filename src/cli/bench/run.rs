@@ -144,6 +144,7 @@ impl Run {
         let mut lateness = LatencyRecorder::new();
         for one in measured {
             latency.merge(&one.latency);
+            latency.merge(&one.missed);
             lateness.merge(&one.lateness);
         }
         let sum = |of: fn(&Measured) -> u64| measured.iter().map(of).sum();

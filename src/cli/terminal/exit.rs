@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use super::output::print_stderr;
 use crate::ErrorKind;
 use crate::backup::BackupError;
+use crate::base::text::shown;
 
 pub const FAILED: u8 = 1;
 /// Bad arguments, configuration or environment.
@@ -41,7 +42,14 @@ pub fn report_argument_error(error: &clap::Error) -> ExitCode {
         let _ = error.print();
         return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
     }
-    print_stderr(format_args!("tercet: {}; see --help", one_line(&error.render().to_string())));
+    let mut message = error.render().to_string();
+    // Clap quotes a bad argument in full.
+    for (_, value) in error.context() {
+        if let clap::error::ContextValue::String(text) = value {
+            message = message.replace(text, &shown(text));
+        }
+    }
+    print_stderr(format_args!("tercet: {}; see --help", one_line(&message)));
     ExitCode::from(USAGE)
 }
 

@@ -15,9 +15,12 @@ use data_encoding::BASE64;
 
 use super::WebOptions;
 use super::error::WebError;
+use crate::base::files::read_at_most;
 use crate::base::text::shown;
 use crate::cli::terminal::exit::Failure;
 use crate::http::{Exchange, Request};
+
+const TOKEN_FILE_BYTES_MAX: u64 = 1 << 16;
 
 /// Pages of other origins may send these headers.
 const REQUEST_HEADERS: &str = "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, \
@@ -164,9 +167,10 @@ fn check_listen(listen: SocketAddr) -> Result<(), Failure> {
 
 fn read_token(path: &Path) -> Result<String, Failure> {
     let name = path.display();
-    let text = std::fs::read_to_string(path)
+    let bytes = read_at_most(path, TOKEN_FILE_BYTES_MAX)
         .map_err(|error| Failure::usage(format!("cannot read the token in {name}: {error}")))?;
-    let token = text.trim_end();
+    let text = String::from_utf8_lossy(&bytes);
+    let token = text.trim_start_matches('\u{feff}').trim_end();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Failure::usage(format!(
             "{name} needs one line with the token: letters, digits and signs"

@@ -45,6 +45,7 @@ use self::query::{Queries, parse_service_name};
 use self::read::{Streams, read};
 use self::tables::{Tables, Target};
 use self::topics::Topics;
+use crate::base::text::shown;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::health::archive::ArchiveList;
 use crate::cli::health::tables::TableList;
@@ -239,7 +240,7 @@ impl Web {
             "/v1/consumers/retry" | "/v1/transactions" => &["POST"],
             _ if parse_service_name(&path).is_some() => &["POST"],
             _ if page.is_some() => &["GET", "HEAD"],
-            _ => return Err(WebError::not_found(&method, &path)),
+            _ => return Err(WebError::not_found(&shown(&method), &shown(&path))),
         };
         if !methods.contains(&method.as_str()) {
             return Err(WebError::wrong_method(exchange, &methods.join(", "), ""));

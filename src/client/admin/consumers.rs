@@ -16,8 +16,8 @@ use crate::client::error::Error;
 use crate::client::producer_name::check_consumer_name;
 use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
-    ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, Opening, RequestErrorCode, SEARCHED_MAX,
-    ServerMessage, Waiting, WorkerRow,
+    ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, Opening, RequestErrorCode,
+    SEARCHED_BYTES_MAX, SEARCHED_MAX, ServerMessage, Waiting, WorkerRow,
 };
 
 /// How long the leader may search for waiting events. The next call continues there.
@@ -290,10 +290,16 @@ impl Admin {
     }
 
     /// Adds how long events wait. It stays unknown if the search takes too long.
-    fn add_waiting_times(&mut self, consumers: &mut [ConsumerStatus]) -> Result<(), Error> {
+    fn add_waiting_times(&mut self, mut consumers: &mut [ConsumerStatus]) -> Result<(), Error> {
         let started_ns = self.links().now_ns();
-        for page in consumers.chunks_mut(SEARCHED_MAX) {
-            let names = page.iter().map(|consumer| &*consumer.name).collect::<Vec<_>>().join("\n");
+        while !consumers.is_empty() {
+            let mut bytes = 0;
+            let names =
+                consumers.iter().take(SEARCHED_MAX).map(|consumer| &*consumer.name).take_while(|name| {
+                    bytes += name.len() + 1;
+                    bytes <= SEARCHED_BYTES_MAX
+                });
+            let names = Vec::from_iter(names).join("\n");
             let results = loop {
                 let found = self.ask(
                     |request_id, _| ClientMessage::FindWaiting { request_id, names: &names },
@@ -308,6 +314,8 @@ impl Admin {
                 }
             };
 
+            let (page, rest) = consumers.split_at_mut(results.len().clamp(1, consumers.len()));
+            consumers = rest;
             for (consumer, result) in page.iter_mut().zip(results) {
                 consumer.time_waiting = result.age_ns().map(Duration::from_nanos);
                 // After a start, the leader knows the times of archived events only from this search.

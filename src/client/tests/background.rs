@@ -71,7 +71,7 @@ fn idle_program_follows_a_new_leader() {
 #[cfg(feature = "cli")]
 fn outage_is_logged_once() {
     let log = tempfile::NamedTempFile::new().unwrap();
-    tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(log.reopen().unwrap()).init();
+    tracing_subscriber::fmt().with_max_level(tracing::Level::INFO).with_writer(log.reopen().unwrap()).init();
     let count = |text: &str| std::fs::read_to_string(&log).unwrap().matches(text).count();
     for name in ["own thread", "event loop"] {
         let cluster = FakeCluster::start(1);

@@ -226,8 +226,8 @@ impl Engine<'_> {
             };
 
             let sequence = self.publisher.next_sequence();
-            // An empty line has no key or id. It is skipped without counting as a bad line.
-            if self.job.fields.skips(line) {
+            // An empty line has no key or id, and is no JSON. It is skipped without counting as a bad line.
+            if (self.job.is_json || self.job.fields.are_used()) && line.trim_ascii().is_empty() {
                 self.lines.record_skipped(sequence);
                 self.input.advance();
                 continue;

@@ -56,11 +56,6 @@ impl Fields {
     pub fn id_prefix_of_timers(&self) -> Option<&str> {
         (!self.repeats_timers).then_some(&self.id_prefix)
     }
-
-    /// An empty line can't have a field, so it is no event.
-    pub fn skips(&self, line: &[u8]) -> bool {
-        self.are_used() && line.trim_ascii().is_empty()
-    }
 }
 
 /// The prefix of the ids of a client. A client with a certificate may only use ids that begin with its name.

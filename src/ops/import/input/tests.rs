@@ -56,7 +56,7 @@ fn lines_are_split_across_reads() {
         (&["\n\nx\n\n"], &["", "", "x", ""]),
         (&[""], &[]),
         (&["\n"], &[""]),
-        (&["é\u{0}", "\t \n"], &["é\u{0}\t "]),
+        (&["é\u{1}", "\t \n"], &["é\u{1}\t "]),
     ];
     for (input, expected) in cases {
         let (lines, ending) = collect(pieces(input));
