@@ -269,6 +269,14 @@ fn find_bad_line(
     {
         return Some((line as usize - 1, InputEnd::NotText(NotText { line: lines_before + line })));
     }
+    // Otherwise all lines of such a file would become one event.
+    let is_whole_input = lines_before == 0 && !lines.is_empty() && !bytes.contains(&b'\n');
+    if !rules.is_raw && is_whole_input && bytes.trim_ascii_end().contains(&b'\r') {
+        return Some((
+            0,
+            InputEnd::Unreadable("its lines end with CR alone; save it with LF or CRLF".to_owned()),
+        ));
+    }
     too_long.map(|place| (place, InputEnd::TooLong { line: lines_before + place as u64 + 1 }))
 }
 

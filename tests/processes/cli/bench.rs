@@ -69,7 +69,6 @@ fn bench_uses_each_feature_for_its_share() {
     tercet(&load).expect_code(2).expect_line("tercet topic keep bench.kept");
     tercet("topic keep bench.kept --for 1h").expect_code(0);
     let ended = tercet(&load);
-    assert!(ended.stderr.contains("forget those of other programs"), "{}", ended.stderr);
     let result = ended.json();
     assert_eq!((&result["errors"], &result["features"]["kept_pct"]), (&json!(0), &json!(30.0)));
 

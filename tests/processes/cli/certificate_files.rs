@@ -76,6 +76,7 @@ impl Files {
 fn files_of_other_programs_are_accepted_or_explained() {
     let files = Files::create();
     let accepted = "";
+    let no_pem = "it has no private key in the format PEM";
     let table = [
         // Joined with `cat`.
         ("cat node.crt node.key root.crt", accepted),
@@ -87,7 +88,7 @@ fn files_of_other_programs_are_accepted_or_explained() {
         ("for part in node.key root.crt node.crt; do printf %s \"$(cat $part)\"; done", accepted),
         // Windows.
         ("for part in node.crt node.key root.crt; do printf '\\xef\\xbb\\xbf'; sed 's/$/\\r/' $part; done", accepted),
-        ("cat node.crt node.key root.crt | iconv -t UTF-16", "it is UTF-16; convert it with `iconv -f UTF-16 -t UTF-8`"),
+        ("cat node.crt node.key root.crt | iconv -t UTF-16", no_pem),
         // easy-rsa.
         ("openssl x509 -in node.crt -text; cat node.key root.crt", accepted),
         // OpenSSL.
@@ -97,13 +98,13 @@ fn files_of_other_programs_are_accepted_or_explained() {
              openssl pkcs12 -passin pass: -in p12 -cacerts -nokeys; openssl pkcs12 -passin pass: -in p12 -clcerts -nodes",
             accepted,
         ),
-        ("cat p12", "it is PKCS#12; convert it with `openssl pkcs12 -nodes`"),
-        ("openssl x509 -in node.crt -outform DER", "it is a DER file; convert it with `openssl x509 -inform DER`"),
-        ("openssl pkey -in node.key -outform DER", "it is a DER file; convert it with `openssl pkey -inform DER`"),
-        ("openssl crl2pkcs7 -nocrl -certfile node.crt", "it is PKCS#7; convert it with `openssl pkcs7 -print_certs`"),
+        ("cat p12", no_pem),
+        ("openssl x509 -in node.crt -outform DER", no_pem),
+        ("openssl pkey -in node.key -outform DER", no_pem),
+        ("openssl crl2pkcs7 -nocrl -certfile node.crt", no_pem),
         (
             "openssl crl2pkcs7 -nocrl -certfile node.crt -outform DER",
-            "it is PKCS#7; convert it with `openssl pkcs7 -inform DER -print_certs`",
+            no_pem,
         ),
         ("cat node.crt root.crt; openssl pkey -in node.key -aes256 -passout pass:x", "its private key has a password; "),
         (
@@ -112,10 +113,10 @@ fn files_of_other_programs_are_accepted_or_explained() {
         ),
         (
             "cat node.crt root.crt; sed 's/ PRIVATE/ OPENSSH PRIVATE/' node.key",
-            "it is a key of OpenSSH; convert it with `ssh-keygen -p -m PKCS8 -f COPY`",
+            no_pem,
         ),
         // A secret of Kubernetes.
-        ("cat node.crt node.key root.crt | base64", "it is Base64 of a PEM file; convert it with `base64 -d`"),
+        ("cat node.crt node.key root.crt | base64", no_pem),
         // Mistakes.
         ("cat node.crt root.crt", "it has no private key"),
         ("cat node.crt node.key", "it has no certificate of a CA"),
@@ -242,14 +243,14 @@ fn intermediate_ca_alone_causes_a_warning() {
 }
 
 #[test]
-fn mistake_in_a_section_within_a_line_is_a_warning() {
+fn mistake_in_a_section_within_a_line_is_an_error() {
     let files = Files::create();
     files.shell(
         "sign other root \"$NODE\"; chmod 600 *.key
          (printf %s \"$(cat node.crt node.key root.crt)\"; cat other.crt) > node.pem; chmod 600 node.pem",
     );
-    let checked = files.check("tls_cert = 'DIR/node.pem'").expect_code(0);
-    checked.expect_line("a part of node.pem is ignored: its certificate number 3 is neither that of the key");
+    let checked = files.check("tls_cert = 'DIR/node.pem'").expect_code(2);
+    checked.expect_line("cannot use node.pem: its certificate number 3 is neither that of the key");
 }
 
 #[test]

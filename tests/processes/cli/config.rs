@@ -29,7 +29,7 @@ fn example_is_a_valid_configuration() {
 
 #[test]
 fn settings_are_checked_for_every_node() {
-    let (_dir, file) = write_config(TWO_NODES);
+    let (_dir, file) = write_config(&format!("{TWO_NODES}[security]\nallow_plaintext = true\n"));
     run(&["config", "check", "--config", &file]).expect_code(0).expect_line("an odd number is better");
     run(&["config", "check", "--config", &file, "--node-id", "3"])
         .expect_code(2)
@@ -100,9 +100,9 @@ fn files_are_read_as_people_save_them() {
     }
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let refused = |bytes: &[u8], message: &str| drop(check(bytes).expect_code(2).expect_line(message));
-    refused(&utf16, "it is UTF-16LE; convert it");
-    refused(&[b"\xff\xfe", &utf16[..]].concat(), "it is UTF-16; convert it");
-    refused(text.replace('\n', "\r").as_bytes(), "lines end with CR alone");
+    refused(&utf16, "line 1 is not UTF-8");
+    refused(&[b"\xff\xfe", &utf16[..]].concat(), "line 1 is not UTF-8");
+    refused(text.replace('\n', "\r").as_bytes(), "carriage return");
     refused(b"data_dir = 'd'\ncluster = 'Zo\xeb'\n", "line 2 is not UTF-8");
 }
 

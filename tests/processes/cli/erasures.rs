@@ -42,9 +42,11 @@ fn is_readable(cluster: &TestCluster, text: &str) -> bool {
             run(&["subscribe", "--topic", filter, "--until-end", "--servers", &cluster.server(place)])
         })
     });
-    let of_leader = ["timer list", "table export users", "subscribe --consumer payer --until-end"];
+    let of_leader = ["timer list", "subscribe --consumer payer --until-end"];
     let outputs = Vec::from_iter(of_nodes.chain(of_leader.map(|command| tercet(cluster, command))));
-    outputs.into_iter().any(|output| output.expect_code(0).text().contains(text))
+    let row = client(cluster).table("users").and_then(|mut users| users.get("ada")).expect("a leader");
+    row.is_some_and(|row| row.value == text.as_bytes())
+        || outputs.into_iter().any(|output| output.expect_code(0).text().contains(text))
 }
 
 fn erase_as_json(cluster: &TestCluster, arguments: &str) -> Value {

@@ -356,7 +356,7 @@ fn ids_are_found_in_ordinary_exports() {
         "--producer",
         "p",
     ];
-    let events = "{\"_id\":{\"$oid\":\"a\"},\"n\":1.0,\"x\":NaN}\n{\"_id\":{\"$oid\":\"b\"},\"n\":1,\"x\":\"\\ud83d\"}\n";
+    let events = "{\"_id\":{\"$oid\":\"a\"},\"n\":1.0,\"x\":1e999}\n{\"_id\":{\"$oid\":\"b\"},\"n\":1,\"x\":\"\\ud83d\"}\n";
     let lines = events.replace('\n', "\n\r\n\n");
     run_with(&arguments, lines.as_bytes()).expect_code(0);
     let bad = run_with(&arguments, (lines + "{\"_id\":{\"$oid\":\"c\"},\"n\":1.5}\n").as_bytes());

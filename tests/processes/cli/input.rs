@@ -84,5 +84,8 @@ fn bench_spares_the_events_of_others() {
     assert_ne!(bench("").code, Some(2), "its own events don't count");
     cluster.publish("order\n");
     bench("").expect_code(2).expect_line("log.retention_bytes");
+    let endless = TestCluster::start(1);
+    endless.publish("order\n");
+    tercet(&endless, "bench --ids 50").expect_code(2).expect_line("refuse ids");
     assert_ne!(bench("--yes").code, Some(2));
 }

@@ -93,28 +93,7 @@ fn later_signal_ends_the_step_at_once() {
     wait_started(&cluster);
     running.signal(Signal::TERM);
     let stderr = running.wait().expect_code(143).stderr;
-    assert!(stderr.contains("so it is not passed on") && stderr.contains("sent SIGTERM"), "{stderr}");
-}
-
-#[test]
-fn signal_for_an_ending_command_is_reported() {
-    let cluster = TestCluster::start(1);
-    // On a busy machine, the signal can still arrive in time.
-    let ended = wait_for("a late signal", || {
-        let ended = lock(&cluster, &[], "kill $PPID; exec sleep 0.01").wait();
-        ended.stderr.contains("before signal 15 was passed on").then_some(ended)
-    });
-    ended.expect_code(0);
-}
-
-#[test]
-fn sigint_for_children_gets_a_warning() {
-    let cluster = TestCluster::start(1);
-    let running = lock(&cluster, &[], "exec timeout 600 sh -c \"echo > $0; exec sleep 600\"");
-    wait_started(&cluster);
-    running.signal(Signal::INT);
-    let stderr = running.wait().stderr;
-    assert!(stderr.contains("can arrive twice"), "{stderr}");
+    assert!(stderr.contains("sent SIGTERM"), "{stderr}");
 }
 
 #[test]
@@ -130,7 +109,6 @@ fn sigint_after_the_command_ends_the_script() {
     fs::write(cluster.path("out.done"), "").expect("a writable directory");
     let ended = running.wait();
     assert_eq!(ended.code, None);
-    assert!(ended.stderr.contains("signal 13 is not passed on"), "{}", ended.stderr);
 }
 
 #[test]

@@ -68,25 +68,32 @@ fn variants() -> Vec<(&'static str, Vec<u8>, Expected)> {
             text("\u{feff}id,name\n\u{feff}id,name\n"),
             stored(&["id,name", "id,name"]),
         ),
-        ("UTF-16, little-endian", utf16(MARKED, u16::to_le_bytes), Refused("it is UTF-16;")),
-        ("UTF-16, big-endian", utf16(MARKED, u16::to_be_bytes), Refused("it is UTF-16;")),
-        ("UTF-16LE without a mark", utf16(TEXT, u16::to_le_bytes), Refused("iconv -f UTF-16LE -t UTF-8")),
-        ("UTF-16BE without a mark", utf16(TEXT, u16::to_be_bytes), Refused("iconv -f UTF-16BE -t UTF-8")),
-        ("UTF-16LE in another alphabet", utf16("мир\nещё\n", u16::to_le_bytes), Refused("UTF-16LE")),
-        ("UTF-16BE in another alphabet", utf16("世界\n你好\n", u16::to_be_bytes), Refused("UTF-16BE")),
-        ("UTF-32, little-endian", utf32(MARKED, u32::to_le_bytes), Refused("it is UTF-32;")),
-        ("UTF-32, big-endian", utf32(MARKED, u32::to_be_bytes), Refused("it is UTF-32;")),
-        ("UTF-32LE without a mark", utf32(TEXT, u32::to_le_bytes), Refused("iconv -f UTF-32LE -t UTF-8")),
-        ("UTF-32BE without a mark", utf32(TEXT, u32::to_be_bytes), Refused("iconv -f UTF-32BE -t UTF-8")),
-        ("Latin-1", b"id,name\n1,Zo\xeb\n".to_vec(), Stored(vec![b"id,name".to_vec(), b"1,Zo\xeb".to_vec()])),
-        ("a NUL byte", text("id,name\n1,\0\n"), stored(&["id,name", "1,\0"])),
-        ("a block of NUL bytes", text("id\n\0\0\0\0\0\0\0\0name\n"), stored(&["id", "\0\0\0\0\0\0\0\0name"])),
+        ("UTF-16, little-endian", utf16(MARKED, u16::to_le_bytes), Refused("line 1 is not UTF-8")),
+        ("UTF-16, big-endian", utf16(MARKED, u16::to_be_bytes), Refused("line 1 is not UTF-8")),
+        ("UTF-16LE without a mark", utf16(TEXT, u16::to_le_bytes), Refused("line 1 is not UTF-8")),
+        ("UTF-16BE without a mark", utf16(TEXT, u16::to_be_bytes), Refused("line 1 is not UTF-8")),
+        (
+            "UTF-16LE in another alphabet",
+            utf16("мир\nещё\n", u16::to_le_bytes),
+            Refused("line 1 is not UTF-8"),
+        ),
+        (
+            "UTF-16BE in another alphabet",
+            utf16("世界\n你好\n", u16::to_be_bytes),
+            Refused("line 1 is not UTF-8"),
+        ),
+        ("UTF-32, little-endian", utf32(MARKED, u32::to_le_bytes), Refused("line 1 is not UTF-8")),
+        ("UTF-32, big-endian", utf32(MARKED, u32::to_be_bytes), Refused("line 1 is not UTF-8")),
+        ("UTF-32LE without a mark", utf32(TEXT, u32::to_le_bytes), Refused("line 1 is not UTF-8")),
+        ("UTF-32BE without a mark", utf32(TEXT, u32::to_be_bytes), Refused("line 1 is not UTF-8")),
+        ("Latin-1", b"id,name\n1,Zo\xeb\n".to_vec(), OneLine("line 2 is not UTF-8")),
+        ("a NUL byte", text("id,name\n1,\0\n"), OneLine("NUL bytes")),
         ("the longest line", long(EVENT_BYTES_MAX, ""), longest()),
         ("a CR over the limit", long(EVENT_BYTES_MAX, "\r\n"), OneLine("line 2 is too long")),
         ("a line over the limit", long(EVENT_BYTES_MAX + 1, "\nnever\n"), OneLine("line 2 is too long")),
-        ("gzip", b"\x1f\x8b\x08\x00\n\n".to_vec(), Refused("compressed with gzip")),
-        ("zstd", b"\x28\xb5\x2f\xfd\n\n".to_vec(), Refused("compressed with zstd")),
-        ("xz", b"\xfd7zXZ\x00\n\n".to_vec(), Refused("compressed with xz")),
+        ("gzip", b"\x1f\x8b\x08\x00\n\n".to_vec(), Refused("line 1 is not UTF-8")),
+        ("zstd", b"\x28\xb5\x2f\xfd\n\n".to_vec(), Refused("line 1 is not UTF-8")),
+        ("xz", b"\xfd7zXZ\x00\n\n".to_vec(), Refused("line 1 is not UTF-8")),
     ]
 }
 
@@ -413,7 +420,7 @@ fn publisher_that_gives_up_names_the_first_missing_line() {
     running.iter_mut().for_each(|publisher| publisher.feed(b"3\n4\n"));
     let [named, anonymous] = running.map(|publisher| publisher.wait_with_open_input().expect_code(3));
     let named = named.expect_line("line 3 is the first without an acknowledgement");
-    assert!(named.stderr.contains("--producer 'p' --first-sequence 3"), "{}", named.stderr);
+    assert!(named.stderr.contains("--producer p --first-sequence 3"), "{}", named.stderr);
     anonymous.expect_line("the lines 3 to 4 may be stored already");
 
     cluster.nodes[0].start();

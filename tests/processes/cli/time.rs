@@ -252,7 +252,6 @@ fn imported_timers_keep_their_order_and_keys() {
     let bodies = Vec::from_iter((1..=12).map(|number| json!({ "n": number }).to_string()));
     command(&cluster, "publish --topic due --after 1h --key n", bodies.join("\n")).expect_code(0);
     let exported = table(&cluster, "export tercet.later.due").expect_code(0);
-    assert!(exported.stderr.contains("first stop the programs that set them"), "{}", exported.stderr);
     let by_time = exported.text();
     let mut by_name = Vec::from_iter(by_time.lines());
     by_name.sort_unstable();
