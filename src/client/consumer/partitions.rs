@@ -217,7 +217,8 @@ impl Partitions {
             let Partition { position, attempted, attempts, .. } = self.list[*partition];
             attempted >= position && attempts >= USUAL_MAX
         };
-        let remaining = partitions_in(self.outage & !self.running).filter(needs_outage);
+        let remaining =
+            partitions_in(self.outage & self.all_in(State::Open) & !self.running).filter(needs_outage);
         self.outage = remaining.fold(0, |set, partition| set | 1 << partition);
     }
 
