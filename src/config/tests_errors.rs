@@ -256,7 +256,7 @@ fn unreadable_file_is_named() {
     let path = dir.path().join("big.toml");
     std::fs::write(&path, "#".repeat((1 << 20) + 1)).unwrap();
     let sources = Sources { file: Some(path.clone()), ..Sources::default() };
-    assert!(one_line(&Settings::load(&sources).unwrap_err()).contains("the maximum is 1048576"));
+    assert!(one_line(&Settings::load(&sources).unwrap_err()).contains("over 1048576 bytes"));
     std::fs::write(&path, b"\xff\xfe").unwrap();
     assert!(one_line(&Settings::load(&sources).unwrap_err()).contains("cannot read"));
 }

@@ -21,7 +21,6 @@ use crate::cli::args::{parse_delay, parse_rate, parse_timeout};
 use crate::cli::events::ack_log::AckLog;
 use crate::cli::events::import::{Ended, Terminal, open_input};
 use crate::cli::events::place::parse_due_time;
-use crate::cli::events::rows::{explain_instant_expiry, explain_overdue_event};
 use crate::cli::terminal::exit::{Failure, Outcome, USAGE};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
@@ -166,7 +165,6 @@ fn check_options(options: &PublishOptions) -> Result<(), Failure> {
 
 pub fn run(options: &PublishOptions) -> Outcome {
     check_options(options)?;
-    let has_warned = options.warn_of_past_time();
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet publish", options.timeout)?;
     let fields = options.to_fields(&cluster);
     let rules = options.to_input_rules();
@@ -219,10 +217,6 @@ pub fn run(options: &PublishOptions) -> Outcome {
     // This closes the publisher without waiting, because the engine has all acknowledgements, or has given up.
     publisher.abandon();
 
-    if !has_warned {
-        options.warn_of_past_time();
-    }
-
     print_result(&tally, &outcome, options.json)?;
     if let Err(failure) = &mut outcome
         && options.ack_log.is_some()
@@ -264,14 +258,6 @@ fn read_only_line(source: impl Read, rules: Rules) -> Result<Box<dyn Read + Send
 impl PublishOptions {
     fn due(&self) -> Option<Due> {
         self.after.or(self.expire).map(Due::after).or(self.at.or(self.expire_at).map(Due::at))
-    }
-
-    /// Returns whether it has warned. A time can also pass while the input arrives.
-    fn warn_of_past_time(&self) -> bool {
-        let explain = if self.rows { explain_instant_expiry } else { explain_overdue_event };
-        let Some(warning) = self.due().and_then(|due| explain(due.time)) else { return false };
-        output::print_stderr(format_args!("warning: {warning}"));
-        true
     }
 
     /// How a line becomes an event.

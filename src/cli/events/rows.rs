@@ -9,10 +9,8 @@ use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::print::attributes_json;
-use crate::base::units::utc_text;
 use crate::cli::terminal::json::write_json_line;
 use crate::entry::parse_event;
-use crate::ops::import::imported_times::is_long_overdue;
 use crate::{Change, DueTime, Row, Timer};
 
 /// A row, or a change of a table, in JSON. A key or a value that is not UTF-8 is in the field whose name ends with `_base64`.
@@ -61,29 +59,6 @@ fn to_due_ms(time: DueTime) -> DueMs {
             DueMs { delay_ms: None, at_unix_ms: Some(to_ms(since_1970)) }
         }
     }
-}
-
-/// A warning if this expiry deletes its row at once. Users of memcached may expect zero to mean 'never', and a small time to be a duration.
-pub fn explain_instant_expiry(expiry: DueTime) -> Option<String> {
-    expiry.remaining().is_zero().then(|| match expiry {
-        DueTime::After(_) => {
-            "an expiry of 0 deletes the row at once; for a permanent row, leave the expiry out".to_owned()
-        }
-        DueTime::At(time) => format!(
-            "the expiry {} is in the past, so the row is deleted at once; use a later time, or a duration",
-            utc_text(time)
-        ),
-    })
-}
-
-pub fn explain_overdue_event(due: DueTime) -> Option<String> {
-    let DueTime::At(time) = due else { return None };
-    is_long_overdue(due).then(|| {
-        format!(
-            "the time {} is in the past, so the event is not delayed; use a later time, or a duration",
-            utc_text(time)
-        )
-    })
 }
 
 /// Bytes for JSON: as text if they are UTF-8, otherwise in Base64.

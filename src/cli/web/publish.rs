@@ -19,7 +19,6 @@ use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use crate::base::text::shown;
 use crate::base::units::counted;
-use crate::cli::events::rows::{explain_instant_expiry, explain_overdue_event};
 use crate::client::explain_direct_write;
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
 use crate::http::{Body, Exchange};
@@ -145,9 +144,7 @@ pub fn publish(
 
 /// All warnings about the sent events, as one text. An upload that fails in the middle needs them too.
 fn join_warnings(tally: Tally, options: &Options) -> Option<String> {
-    let explain = if options.are_rows { explain_instant_expiry } else { explain_overdue_event };
-    let mut warnings = Vec::from_iter(options.due.as_ref().and_then(|due| explain(due.time)));
-    warnings.extend(explain_direct_write(&options.topic).or(tally.direct_write));
+    let mut warnings = Vec::from_iter(explain_direct_write(&options.topic).or(tally.direct_write));
     warnings.extend(tally.warnings);
     let texts = Vec::from_iter(warnings.iter().map(|warning| warning.trim_start_matches("warning: ")));
     (!texts.is_empty()).then(|| texts.join(". Also, "))

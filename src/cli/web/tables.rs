@@ -17,7 +17,7 @@ use super::upload::{Budgets, read_body};
 use super::{JSON, TIMEOUT};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::base::text::shown;
-use crate::cli::events::rows::{explain_instant_expiry, to_ms};
+use crate::cli::events::rows::to_ms;
 use crate::cli::terminal::json::to_json_line;
 use crate::client::check_table_name;
 use crate::client::explain_direct_write;
@@ -191,7 +191,6 @@ impl Tables {
         }
         let status = if is_put && is_new { "201 Created" } else { "200 OK" };
         let mut answer = json!({ "offset": offset });
-        add_warning(&mut answer, expiry.and_then(explain_instant_expiry));
         add_warning(&mut answer, explain_direct_write(name).filter(|_| is_put));
         Ok(exchange.answer(status, JSON, &to_json_line(&answer))?)
     }

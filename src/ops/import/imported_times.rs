@@ -29,7 +29,7 @@ impl Rank {
 }
 
 /// Whether a point in time is overdue by over a minute. The minute allows for the delay between a program's clock reading and its import.
-pub fn is_long_overdue(due: DueTime) -> bool {
+fn is_long_overdue(due: DueTime) -> bool {
     matches!(due, DueTime::At(time) if time.elapsed().is_ok_and(|late| late > Duration::from_secs(60)))
 }
 

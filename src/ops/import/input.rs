@@ -249,7 +249,7 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
     }
 }
 
-/// The place of the first line that is no text or too long, and its error. The incomplete line, which begins at `rest`, is checked for its
+/// If a line is no text or too long: the number of lines to deliver, and the error. The incomplete line, which begins at `rest`, is checked for its
 /// length too, so that it can't grow for ever.
 fn find_bad_line(
     bytes: &[u8],
@@ -267,7 +267,9 @@ fn find_bad_line(
     if !rules.is_raw
         && let Err(NotText { line }) = as_text(&bytes[..fitting_end])
     {
-        return Some((line as usize - 1, InputEnd::NotText(NotText { line: lines_before + line })));
+        // The first line of another encoding can look like text.
+        let good_lines = if lines_before == 0 { 0 } else { line as usize - 1 };
+        return Some((good_lines, InputEnd::NotText(NotText { line: lines_before + line })));
     }
     // Otherwise all lines of such a file would become one event.
     let is_whole_input = lines_before == 0 && !lines.is_empty() && !bytes.contains(&b'\n');

@@ -72,8 +72,10 @@ fn corrected_options_are_no_duplicates() {
 fn unusable_input_is_named_or_skipped() {
     let cluster = TestCluster::start(1);
     for command in [IMPORT, "table import t --skip-bad-keys"] {
-        feed(&cluster, command, "[\n  {\"symbol\": 1}\n]\n").expect_code(2).expect_line("expected an object");
-        feed(&cluster, command, "symbol,price\r\na,1\r\n").expect_code(2).expect_line("needs a JSON object");
+        feed(&cluster, command, "[\n  {\"symbol\": 1}\n]\n").expect_code(2).expect_line("line 1 ");
+        feed(&cluster, command, "symbol,price\r\na,1\r\n")
+            .expect_code(2)
+            .expect_line("expected value at column 1");
     }
     let lines = format!("{}{{}}\n{{\"symbol\":null}}\n{}", prices(2), prices(3));
     feed(&cluster, IMPORT, &lines).expect_code(2).expect_line("use --skip-bad-keys");

@@ -264,17 +264,13 @@ fn imported_timers_keep_their_order_and_keys() {
     let import = |words: &str, lines: &str| {
         command(&cluster, &format!("table import --timers tercet.later.{words}"), lines).expect_code(0)
     };
-    let warnings = import("new", &by_time).expect_line("to repeat this import, use the same file").stderr;
-    assert_eq!(warnings.lines().count(), 1, "{warnings}");
+    assert_eq!(import("new", &by_time).stderr, "");
     assert_eq!(keys("new"), numbers);
 
     printed(&cluster, "drop tercet.later.new --yes");
     let repeated = import("new", &by_time).expect_line("12 timers were imported before, and not set again");
     assert_eq!(repeated.text(), "imported 0 lines into 'tercet.later.new'; 12 duplicates\n");
-    assert_eq!(
-        import("new --again --json", &by_time).expect_line("later import can repeat").json()["duplicates"],
-        0
-    );
+    assert_eq!(import("new --again --json", &by_time).json()["duplicates"], 0);
     assert_eq!(keys("new"), numbers);
     assert!(import("old --again", &by_name.join("\n")).stderr.contains("the timers are listed by name"));
     assert!(import("other", r#"{"key": "k", "value": "v"}"#).stderr.contains("1 line has no `event`"));
@@ -317,23 +313,13 @@ fn advice_for_an_incomplete_line_covers_its_timer() {
 }
 
 #[test]
-fn times_that_have_passed_get_a_warning() {
+fn import_counts_times_that_have_passed() {
     let cluster = TestCluster::start(1);
-    let run = |words: &str| command(&cluster, words, r#"{"k": 1}"#).expect_code(0).stderr;
-    for write in ["table put t k v", "publish --topic t --rows --key k"] {
-        assert!(
-            run(&format!("{write} --expire 0")).contains("warning: an expiry of 0 deletes the row at once")
-        );
-        assert!(run(&format!("{write} --expire-at @3600")).contains("1970-01-01T01:00:00Z is in the past"));
-        assert!(!run(&format!("{write} --expire 1ms")).contains("warning"));
-    }
     for expiry in [r#""expires_in_ms": 0"#, r#""expires_at_unix_ms": 1900000000"#] {
         let imported =
             command(&cluster, "table import t", format!(r#"{{"key": "k", "value": "v", {expiry}}}"#));
         imported.expect_code(0).expect_line("1 line has an expiry of 0 or in the past");
     }
-    assert!(run("publish --topic due --at @3600").contains("the event is not delayed"));
-    assert!(!run("publish --topic due --after 0").contains("warning"));
 }
 
 #[test]

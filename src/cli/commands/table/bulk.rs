@@ -151,11 +151,6 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     })
 }
 
-/// These fields make a timer's id. An import can't tell whether a tool has changed them.
-const CHANGED_TIMERS: &str = "to repeat this import, use the same file. A line with another `key`, `offset` or `timestamp_unix_ns` is \
-                              a new timer, and fires again. jq 1.6 changes timestamps. A timer whose id the cluster has forgotten fires \
-                              again too (see `tercet ids`)";
-
 /// Prints the result and the warnings. Only timers count as duplicates; other rows are put again.
 fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> Result<(), Failure> {
     if options.cluster.json {
@@ -181,14 +176,6 @@ fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> R
             "{} imported before, and not set again; if `tercet timer list` lacks timers that must still fire, add --again",
             counted(tally.duplicates, "timer was", "timers were")
         ));
-    }
-    if options.again {
-        warnings.push(
-            "the cluster doesn't remember an import with --again, so any later import can repeat its timers"
-                .to_owned(),
-        );
-    } else if options.timers && tally.published > tally.duplicates {
-        warnings.push(CHANGED_TIMERS.to_owned());
     }
     for warning in warnings {
         output::print_stderr(format_args!("warning: {warning}"));

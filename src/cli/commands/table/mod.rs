@@ -21,7 +21,7 @@ use crate::base::text::{escape, shown, write_escaped};
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::{parse_delay, parse_timeout};
 use crate::cli::events::place::parse_due_time;
-use crate::cli::events::rows::{RowJson, explain_instant_expiry, write_change, write_row};
+use crate::cli::events::rows::{RowJson, write_change, write_row};
 use crate::cli::health::tables::{ListedTable, TableList, TablesSize};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
@@ -221,9 +221,6 @@ pub fn run(command: &TableCommand) -> Outcome {
                 (Some(expiry), false) => it.put_expiring(key, value, expiry),
                 (Some(expiry), true) => it.put_expiring_if(key, value, expiry, *if_offset),
             });
-            if let Some(warning) = expiry.filter(|_| written.is_ok()).and_then(explain_instant_expiry) {
-                output::print_stderr(format_args!("warning: {warning}"));
-            }
             if has_condition { written.map_err(reserve_code_1) } else { written }
         }
         Delete { table, key: Some(key), if_offset, force, cluster, .. } => match if_offset {

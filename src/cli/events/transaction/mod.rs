@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 pub use self::parse::{JSON_BYTES_MAX, parse};
-use super::rows::{explain_instant_expiry, explain_overdue_event};
 use crate::client::explain_direct_write;
 use crate::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
 use crate::ops::import::copies;
@@ -38,8 +37,7 @@ pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Stored, Er
     let mut stored = Stored { committed, warnings: BTreeSet::new(), logged_warnings: BTreeSet::new() };
     // Nothing here reads the timestamps, so they can be zero.
     transaction.with_events(0, |writes| {
-        for (event, timing) in writes {
-            stored.warnings.extend(explain_past_time(*timing));
+        for (event, _) in writes {
             stored.warnings.extend(list_copy_warnings(event).into_iter().map(str::to_owned));
             stored.logged_warnings.extend(explain_write(event));
         }
@@ -73,14 +71,6 @@ fn explain_write(event: &Event<'_>) -> Option<String> {
     match find_row(event) {
         Some(row) if row.value.is_none() => None,
         _ => explain_direct_write(event.topic),
-    }
-}
-
-fn explain_past_time(timing: Timing<'_>) -> Option<String> {
-    match timing {
-        Timing::Now => None,
-        Timing::Expiring(time) => explain_instant_expiry(time),
-        Timing::Later(due) => explain_overdue_event(due.time),
     }
 }
 

@@ -462,18 +462,6 @@ fn rows_and_events_take_times() {
     assert_eq!([cancel(&[("If-Match", &tag)]), cancel(&[])], [200, 404]);
     let (_, _, answer) = web.ask("POST", "/v1/events?topic=due&after=1h&name=a", &[("If-Match", &tag)], "");
     assert!(answer.contains("can't check If-Match"), "{answer}");
-    for (method, path, warning) in [
-        ("PUT", "/v1/tables/t/k?expire=0", "an expiry of 0 deletes the row at once"),
-        (
-            "POST",
-            "/v1/events?topic=t&rows=true&lines=true&key=k&expire_at=@3600",
-            "1970-01-01T01:00:00Z is in the past",
-        ),
-        ("POST", "/v1/events?topic=due&at=@3600", "the event is not delayed"),
-    ] {
-        let (status, _, answer) = web.ask(method, path, &[], r#"{"k": 1}"#);
-        assert!(status == 200 && answer.contains(warning), "{path}: {answer}");
-    }
 }
 
 #[test]
