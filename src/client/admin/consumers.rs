@@ -4,7 +4,7 @@
 //!
 //! Only `delete_consumer` and `open_consumer` (a reset) change the cluster. The other calls only read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::ids::{COUNTER_MAX, Offset};
@@ -290,33 +290,33 @@ impl Admin {
     }
 
     /// Adds how long events wait. It stays unknown if the search takes too long.
-    fn add_waiting_times(&mut self, mut consumers: &mut [ConsumerStatus]) -> Result<(), Error> {
+    fn add_waiting_times(&mut self, consumers: &mut [ConsumerStatus]) -> Result<(), Error> {
         let started_ns = self.links().now_ns();
-        while !consumers.is_empty() {
+        let mut unknown = VecDeque::from_iter(consumers);
+        while !unknown.is_empty() {
             let mut bytes = 0;
             let names =
-                consumers.iter().take(SEARCHED_MAX).map(|consumer| &*consumer.name).take_while(|name| {
+                unknown.iter().take(SEARCHED_MAX).map(|consumer| &*consumer.name).take_while(|name| {
                     bytes += name.len() + 1;
                     bytes <= SEARCHED_BYTES_MAX
                 });
             let names = Vec::from_iter(names).join("\n");
-            let results = loop {
-                let found = self.ask(
-                    |request_id, _| ClientMessage::FindWaiting { request_id, names: &names },
-                    |answer| match answer {
-                        ServerMessage::Waiting { results, .. } => Some(Verdict::Done(results.clone())),
-                        answer => judge_consumer_error("", answer),
-                    },
-                )?;
-                // If the leader's search is not finished, the next request continues it.
-                if !found.contains(&Waiting::Searching) || self.links().now_ns() >= started_ns + SEARCH_NS {
-                    break found;
-                }
-            };
+            let results = self.ask(
+                |request_id, _| ClientMessage::FindWaiting { request_id, names: &names },
+                |answer| match answer {
+                    ServerMessage::Waiting { results, .. } => Some(Verdict::Done(results.clone())),
+                    answer => judge_consumer_error("", answer),
+                },
+            )?;
 
-            let (page, rest) = consumers.split_at_mut(results.len().clamp(1, consumers.len()));
-            consumers = rest;
-            for (consumer, result) in page.iter_mut().zip(results) {
+            let has_time = self.links().now_ns() < started_ns + SEARCH_NS;
+            let answered = Vec::from_iter(unknown.drain(..results.len().clamp(1, unknown.len())));
+            for (consumer, result) in answered.into_iter().zip(results).rev() {
+                // If the leader's search is not finished, the next request continues it.
+                if result == Waiting::Searching && has_time {
+                    unknown.push_front(consumer);
+                    continue;
+                }
                 consumer.time_waiting = result.age_ns().map(Duration::from_nanos);
                 // After a start, the leader knows the times of archived events only from this search.
                 consumer.time_behind = match consumer.time_behind {
