@@ -141,12 +141,13 @@ impl EventView<'_> {
     }
 }
 
-/// The key by which an event in a table of timers is erased: that of the delayed event, or for a delete the name of the timer.
+/// The key by which an event in a table of timers is erased: that of the delayed event, or else the name of the timer.
 pub fn key_of_timer(of_row: AttributesView<'_>) -> Option<&[u8]> {
     if of_row.get(ROW_ATTRIBUTE).is_some_and(|mark| mark.starts_with(b"delete ")) {
         return of_row.get(KEY_ATTRIBUTE);
     }
-    delayed_attributes(of_row).into_iter().find_map(|(name, value)| (name == KEY_ATTRIBUTE).then_some(value))
+    let of_event = delayed_attributes(of_row).into_iter().find(|(name, _)| *name == KEY_ATTRIBUTE);
+    of_event.map(|(_, key)| key).or_else(|| of_row.get(KEY_ATTRIBUTE))
 }
 
 /// The attributes of the delayed event that waits in a row with the attributes `of_row`.

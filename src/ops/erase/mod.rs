@@ -15,7 +15,7 @@ pub use self::rows::Rows;
 use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::client::{ArchiveChange, ArchiveReport, ArchiveState, Cluster, Error};
-use crate::entry::{Erasure, LATER_PREFIX, validate_topic};
+use crate::entry::{Erasure, LATER_PREFIX, NEVER, validate_topic};
 
 /// Programs can write rows again while they are deleted.
 const ROUNDS_MAX: usize = 8;
@@ -43,6 +43,13 @@ impl Target<'_> {
         erasure.filter(|erasure| !matches!(self.erased, Erased::Offset(offset) if offset >= erasure.before))
     }
 
+    /// Erases the events of the rows that belong to the target's key, but have another one.
+    fn store_other_keys(&self, cluster: &Cluster, rows: &Rows) -> Result<(), Error> {
+        let Erased::Key(key) = self.erased else { return Ok(()) };
+        let mut others = rows.rows.iter().filter(|row| row.key != key);
+        others.try_for_each(|row| self.store(cluster, Erased::Key(&row.key)))
+    }
+
     fn store(&self, cluster: &Cluster, erased: Erased<'_>) -> Result<(), Error> {
         cluster.change_archive(ArchiveChange::erase(erased.hash(self.topic)))
     }
@@ -50,6 +57,10 @@ impl Target<'_> {
 
 /// Stores the erasure, and deletes the rows and timers with its data. `linked` has the offsets of copies that the nodes can't recognize.
 pub fn erase(cluster: &Cluster, target: Target<'_>, mut linked: BTreeSet<Offset>) -> Result<(), Error> {
+    // If this program is killed after an erasure, the next one finds no links. So the linked rows go first.
+    if matches!(target.erased, Erased::Offset(_)) && !linked.is_empty() {
+        Rows::find(cluster, target, &linked, NEVER)?.delete(cluster, target)?;
+    }
     let mut unerased = linked.clone();
     for _ in 0..ROUNDS_MAX {
         // An erasure hides the links to later copies, so those go first. And the target's erasure is complete last.
@@ -57,7 +68,10 @@ pub fn erase(cluster: &Cluster, target: Target<'_>, mut linked: BTreeSet<Offset>
         target.store(cluster, target.erased)?;
         let Some(erasure) = target.find_erasure(&cluster.archive_state()?) else { return Ok(()) };
         let rows = Rows::find(cluster, target, &linked, erasure.before)?;
+        // The first erasure of a row is for a kill, and the second one covers its delete.
+        target.store_other_keys(cluster, &rows)?;
         rows.delete(cluster, target)?;
+        target.store_other_keys(cluster, &rows)?;
         // A timer may have fired since the erasure was stored.
         unerased = &found::find_timer_links(cluster, target, &linked)? - &linked;
         if rows.is_empty() && unerased.is_empty() && !found::has_fired_since(cluster, target, erasure.before)?

@@ -6,7 +6,7 @@ use super::Target;
 use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::client::{Cluster, Error, Table};
-use crate::entry::check_key;
+use crate::entry::{check_key, consumer_of};
 
 /// A row or a timer in one of its versions.
 pub struct Version {
@@ -44,10 +44,13 @@ impl Rows {
             visit_rows(&mut cluster.table(target.topic)?, target.erased, |row| {
                 found.rows.extend(is_erased(Some(&row.key), row.offset).then_some(row));
             })?;
+            let parts = list_parts(cluster, target)?.into_iter();
+            found.rows.extend(parts.filter(|row| row.offset < before.0));
         }
         if target.timer_table().is_some() {
             let timers = cluster.timers().list(target.topic, usize::MAX)?.into_iter();
-            let timers = timers.filter(|timer| is_erased(timer.key.as_deref(), timer.offset));
+            let timers = timers
+                .filter(|timer| is_erased(Some(timer.key.as_ref().unwrap_or(&timer.name)), timer.offset));
             found.timers.extend(timers.map(|timer| Version { key: timer.name, offset: timer.offset }));
         }
         Ok(found)
@@ -79,6 +82,19 @@ impl Rows {
         }
         Ok(())
     }
+}
+
+/// In the state of a shared consumer, rows such as `ada|EUR` belong to the key `ada`.
+fn list_parts(cluster: &Cluster, target: Target<'_>) -> Result<Vec<Version>, Error> {
+    let Erased::Key(key) = target.erased else { return Ok(Vec::new()) };
+    let prefix = [key, b"|"].concat();
+    let owner = cluster.list_state_owners()?.into_iter().find(|owner| owner.table == target.topic);
+    let Some(owner) = owner.filter(|_| check_key(&prefix).is_ok()) else { return Ok(Vec::new()) };
+    if !cluster.consumers()?.iter().any(|it| it.is_shared && it.name == consumer_of(&owner.consumer)) {
+        return Ok(Vec::new());
+    }
+    let rows = cluster.table(target.topic)?.list(prefix)?;
+    Ok(rows.into_iter().map(|row| Version { key: row.key, offset: row.offset }).collect())
 }
 
 /// Visits at least the rows that `erased` can name.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tercet::config::Settings;
 use tercet::{Cluster, Error, Event, StartAt};
 
-use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, run_with, wait_for};
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, wait_for};
 
 pub(super) fn keep_briefly(settings: &mut Settings) {
     settings.log.retention_age_ns = Some(1_000_000_000);

@@ -237,6 +237,38 @@ fn timers_that_fire_meanwhile_are_erased() {
 }
 
 #[test]
+fn timer_without_a_key_is_erased_by_its_name() {
+    let cluster = TestCluster::start(1);
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    publisher.publish_later(Event::new("orders", MARK), Due::after(Duration::ZERO).named("ada")).unwrap();
+    reject_as(&client(&cluster), "payer", "orders", 1);
+    publisher.publish_later(Event::new("orders", MARK), Due::after(100 * LIMIT).named("ada")).unwrap();
+    erase_as_json(&cluster, "orders --key ada --yes");
+    erase_as_json(&cluster, "orders --offset 3 --yes");
+    assert!(!is_readable(&cluster, MARK));
+}
+
+#[test]
+fn state_of_a_shared_consumer_loses_all_rows_of_the_key() {
+    let cluster = TestCluster::start(1);
+    publish_orders(&cluster, &["ada"]);
+    let nodes = client(&cluster);
+    let mut consumer =
+        nodes.table("totals").unwrap().shared_consumer("sums", StartAt::Earliest, &["orders.*"]).unwrap();
+    let waker = consumer.waker();
+    let handled = consumer.run(|_, outputs| {
+        waker.wake()?;
+        Ok(outputs.put("totals", "ada|EUR", MARK)?)
+    });
+    handled.unwrap();
+    drop(consumer);
+    tercet(&cluster, "topic erase totals --key ada").expect_code(2).expect_line("'ada|EUR'");
+    erase_as_json(&cluster, "totals --key ada --yes");
+    assert!(nodes.table("totals").unwrap().get("ada|EUR").unwrap().is_none());
+    assert!(!tercet(&cluster, "subscribe --until-end --json").text().contains("ada|EUR"));
+}
+
+#[test]
 fn offset_deletes_only_the_current_row() {
     let cluster = TestCluster::start(1);
     let mut users = client(&cluster).table("users").unwrap();

@@ -5,11 +5,11 @@ use std::io::{PipeReader, PipeWriter, Read, Write, pipe};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::io::ioctl_fionbio;
-use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
+use rustix::pipe::fcntl_setpipe_size;
 use rustix::process::Signal;
 
 use crate::cluster::{TestCluster, run, signal_pid, tercet, wait_for};

@@ -15,7 +15,7 @@ use tercet::{Due, Durability, Event, StartAt, Transaction};
 use super::archive::{client, keep_briefly, publish_orders, tercet};
 use super::archive_backups::wait_archived;
 use super::consumers::{create_scores, list_retried, list_retries, reject, reject_as};
-use crate::cluster::{CommandOutput, LIMIT, TERCET, TestCluster, copy_dir, run, run_with, spawn_program};
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, run_with};
 
 fn publish_json(cluster: &TestCluster, lines: &[u8]) -> CommandOutput {
     run_with(&["publish", "--input-format", "json", "--servers", &cluster.servers()], lines).expect_code(0)

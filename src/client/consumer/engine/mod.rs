@@ -217,8 +217,8 @@ impl Engine {
         let lost = self.requests.take_lost();
         if lost & (self.partitions.all_in(State::Open) | self.partitions.all_in(State::Leaving)) != 0 {
             warn(format_args!(
-                "another program has continued consumer '{}' while this one was frozen or cut off; both may have handled its last \
-                 events",
+                "another program has continued consumer '{}' while this one was frozen or cut off, or its state was \
+                 corrected; its last events may be handled twice",
                 self.worker().name()
             ));
         }
