@@ -139,10 +139,9 @@ fn advice_after_an_early_end_passes_no_conflict() {
         )
     };
     let stderr = publish_from(1, &["--ack-log", "/dev/full"]).stderr;
-    assert!(
-        stderr.contains("line 2: id '2'") && stderr.contains("Another run replaces the ack log"),
-        "{stderr}"
-    );
+    // The first acknowledgement can end the run before the refusal arrives.
+    let stops_at_conflict = stderr.contains("line 2: id '2'") || stderr.contains("from line 2 on");
+    assert!(stops_at_conflict && stderr.contains("Another run replaces the ack log"), "{stderr}");
 
     publish_from(1, &["--keep-first"]).expect_code(0);
     publish_from(1, &[]).expect_code(2).expect_line("line 2: id '2'").expect_line("these lines: 4.");

@@ -48,7 +48,9 @@ fn flags(page: &str) -> BTreeSet<String> {
         // Long descriptions stand below their flag.
         let is_flag = |line: &&str| line.starts_with("  ") && !line.starts_with("          ");
         for line in help.lines().filter(is_flag) {
-            let flag = without_names(line.trim().split("  ").next().unwrap_or_default());
+            // A flag with an optional value still works alone.
+            let flag = line.trim().split("  ").flat_map(|flag| flag.split("[=")).next();
+            let flag = without_names(flag.unwrap_or_default());
             let (_, values) = line.split_once("[possible values: ").unwrap_or_default();
             let values = values.trim_end_matches(']').split(", ").filter(|value| !value.is_empty());
             found.extend(values.map(|value| format!("{command} {flag} {value}")));

@@ -587,6 +587,7 @@ fn prepare(
     }
     settings.listen.shared_memory_bytes = plan.has_shared_memory.then_some(4 << 10);
     settings.security.tls_cert = plan.has_tls.then(|| certificate(dir, id));
+    settings.security.allow_plaintext = !plan.has_tls && settings.is_reachable_from_other_machines();
     let config = dir.join(format!("node-{id}.toml"));
     fs::write(&config, settings.render())?;
     let node = Node {

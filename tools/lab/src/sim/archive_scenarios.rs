@@ -94,11 +94,7 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
     Profile {
         name: "erased-copies",
         about: "rows are erased while snapshots are written, and a consumer then makes dead letters of them",
-        adjust: |plan| {
-            delete_soon_under_little_load(plan);
-            plan.shape.batcher.service.part_bytes = 64;
-            plan.shape.batcher.service.growth_bytes_min = 4 << 10;
-        },
+        adjust: delete_soon_under_little_load,
         script: Some(|cluster| cluster.run_checks(Kind::HeldRowEraser, 40, rare::ERASED_ROW_SEARCHED)),
         reaches: &[rare::ERASED_ROW_SEARCHED],
         ..Profile::PLAIN

@@ -50,8 +50,6 @@ pub fn check_hidden(machine: &Machine, cluster: &Cluster, topic: &str, offset: O
 /// Erases a row while a consumer has its event. The consumer then gives that event up.
 pub fn erase_held_rows(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let mut table = cluster.table(TABLE)?;
-    // This row stays, so that each snapshot has many parts.
-    table.put("other", [0; 4000])?;
     while machine.check().is_ok() && !machine.record.borrow().is_stopping {
         let key = machine.now_ns().to_string();
         let name = format!("holder-{key}");

@@ -157,8 +157,11 @@ pub fn assert_step_after_jump(cluster: &TestCluster, step: &Value, jump: &Range<
 #[track_caller]
 fn assert_output(step: &Value, lines: &[String]) {
     let command = step["command"].as_str().unwrap();
-    let expected = step["output"].as_array().unwrap();
-    for (line, expected) in lines.iter().zip(expected) {
+    // Earlier releases have served this event until the trim, although they had erased it.
+    let is_erased =
+        |line: &Value| line["topic"] == "orders.erased" && line["attributes"][0][1]["text"] == "bob";
+    let expected = Vec::from_iter(step["output"].as_array().unwrap().iter().filter(|line| !is_erased(line)));
+    for (line, &expected) in lines.iter().zip(&expected) {
         let mut found = if expected.is_string() { json!(line) } else { serde_json::from_str(line).unwrap() };
         keep_fields_of(expected, &mut found);
         assert!(found == *expected, "{command}\n   found: {found}\nexpected: {expected}");
