@@ -159,6 +159,7 @@ impl History {
         let event = self.writers.witness.next(LIMIT).expect("a new event").expect("an event in time");
         assert_eq!(event.offset, self.model.next_offset());
         let to_text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
+        let original = event.attributes().find(|(name, _)| *name == "tercet.offset");
         self.model.events.push(Event {
             offset: event.offset,
             topic: event.topic.to_owned(),
@@ -167,6 +168,7 @@ impl History {
             written_ns: event.written_unix_ns,
             fate: Fate::InLog,
             is_erased: false,
+            original: original.and_then(|(_, digits)| to_text(digits)?.parse().ok()),
         });
         self.model.events.last().expect("the new event")
     }

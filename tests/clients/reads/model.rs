@@ -31,6 +31,8 @@ pub struct Event {
     pub written_ns: u64,
     pub fate: Fate,
     pub is_erased: bool,
+    /// For a dead letter: the offset of its event.
+    pub original: Option<u64>,
 }
 
 impl Event {
@@ -104,6 +106,7 @@ impl Model {
             written_ns: 0,
             fate: Fate::Skipped,
             is_erased: false,
+            original: None,
         }));
         self.jumps.push(skipped);
     }
@@ -121,7 +124,13 @@ impl Model {
     }
 
     pub fn erase(&mut self, is_chosen: impl Fn(&Event) -> bool) {
-        self.events.iter_mut().for_each(|event| event.is_erased |= is_chosen(event));
+        let mut erased = Vec::new();
+        for event in &mut self.events {
+            if is_chosen(event) || event.original.is_some_and(|original| erased.contains(&original)) {
+                event.is_erased = true;
+                erased.push(event.offset);
+            }
+        }
     }
 
     pub fn give_up(&mut self, span: Range<u64>) {
