@@ -128,6 +128,7 @@ pub struct Node {
     /// The program `tercet` with its first arguments.
     pub program: Vec<OsString>,
     has_faulty_disk: bool,
+    needs_plaintext: bool,
     bug: Option<&'static str>,
     /// A command that starts the node's process, for example in a namespace.
     prefix: Vec<OsString>,
@@ -587,7 +588,6 @@ fn prepare(
     }
     settings.listen.shared_memory_bytes = plan.has_shared_memory.then_some(4 << 10);
     settings.security.tls_cert = plan.has_tls.then(|| certificate(dir, id));
-    settings.security.allow_plaintext = !plan.has_tls && settings.is_reachable_from_other_machines();
     let config = dir.join(format!("node-{id}.toml"));
     fs::write(&config, settings.render())?;
     let node = Node {
@@ -601,6 +601,7 @@ fn prepare(
         config,
         program: plan.program.clone(),
         has_faulty_disk: plan.has_faulty_disks,
+        needs_plaintext: !plan.has_tls && settings.is_reachable_from_other_machines(),
         bug: plan.bug,
         prefix: Vec::new(),
         process: NodeProcess::default(),
@@ -650,6 +651,10 @@ impl Node {
             fs::create_dir_all(self.faults_dir())?;
             faulty_disk::forget_unsynced(&self.faults_dir())?;
             command.env(faulty_disk::DIRECTORY_VARIABLE, self.faults_dir());
+        }
+        // A released program is a single word. That of 0.5 refuses this setting without a certificate.
+        if self.needs_plaintext && self.program.len() > 1 {
+            command.env("TERCET_SECURITY_ALLOW_PLAINTEXT", "true");
         }
         if let Some(bug) = self.bug {
             command.env(BUG_VARIABLE, bug);
