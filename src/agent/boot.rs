@@ -17,6 +17,7 @@ use super::batcher::{BatcherStart, LogPosition, Own, RecentChains, WriteTimes, m
 use crate::base::ids::{EntryId, LogIndex, StartId, TERMS_SKIPPED, Term};
 use crate::entry::{
     Configuration, Durability, Entry, EntryKind, EntryView, LogStart, SealContext, encode_configuration,
+    encode_whole_configuration,
 };
 use crate::log::hard_state::boot_id_hash;
 use crate::log::{
@@ -108,10 +109,11 @@ impl Rebuild {
 
     fn configuration_entry(&mut self, entry: &EntryView<'_>, commit_hint: LogIndex) {
         let header = entry.header();
+        let previous = self.configurations.as_ref().map(InForce::newest);
         if header.index <= commit_hint || self.configuration_entry.is_none() {
-            self.configuration_entry = Entry::decode(entry.bytes()).ok();
+            self.configuration_entry = encode_whole_configuration(entry, previous).ok();
         }
-        match entry.configuration() {
+        match entry.configuration_after(previous) {
             Ok(configuration) => self.configure(header.index, configuration, commit_hint),
             Err(error) => self.fail(format!("the configuration at {}: {error}", header.id())),
         }

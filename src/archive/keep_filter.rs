@@ -159,6 +159,7 @@ pub struct KeepFilter {
 
 impl KeepFilter {
     pub fn new(rules: Arc<ArchiveRules>) -> Self {
+        assert_eq!(rules.inherited, 0, "a filter knows all erasures");
         let mut keep_filter = Self::default();
         for of_topic in rules.erasures.chunk_by(|one, next| one.topic_crc == next.topic_crc) {
             let bounds = keep_filter.erased_topics.entry(of_topic[0].topic_crc).or_default();

@@ -65,7 +65,11 @@ impl ArchiveNeeds {
     }
 
     fn note_configuration(&mut self, entry: &EntryView<'_>) {
-        let Ok(Configuration { archive, history, restore_rule, .. }) = entry.configuration() else { return };
+        let Ok(Configuration { mut archive, history, restore_rule, .. }) = entry.configuration() else {
+            return;
+        };
+        // This fails only for rules that are older than the checkpoint's, or if the checkpoint is missing, which reading the log reports.
+        let _ = Arc::make_mut(&mut archive).inherit(&self.rules);
         self.note_rules(archive);
         if entry.header().index > self.configuration_index {
             self.configuration_index = entry.header().index;

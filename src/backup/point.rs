@@ -141,7 +141,7 @@ pub struct PointSearch {
     last_events: Option<Point>,
     left_out: Option<Point>,
     left_out_events: u64,
-    /// The last configuration among the included entries.
+    /// The last configuration among the included entries that follow the checkpoint.
     configuration: Option<Configuration>,
 }
 
@@ -184,8 +184,12 @@ impl PointSearch {
             // A log that has only the entry of term 0 can still be restored as a whole.
             let can_end = is_possible || (is_complete && self.until == Until::End);
             self.chosen = Some(Candidate { point, can_end });
-            if point.header.kind == EntryKind::Configuration {
-                self.configuration = entry.configuration().ok();
+            let checkpoint = self.checkpoints.first();
+            if point.header.kind == EntryKind::Configuration
+                && checkpoint.is_none_or(|it| it.id.index < index)
+            {
+                let previous = self.configuration.take().or_else(|| checkpoint?.configuration().ok());
+                self.configuration = entry.configuration_after(previous.as_ref()).ok();
             }
             if point.header.event_count > 0 {
                 self.last_events = Some(point);

@@ -149,6 +149,15 @@ impl Configuration {
         self.cluster_version = self.cluster_version.max(version);
     }
 
+    /// This configuration as an entry stores it after the `previous` one.
+    pub fn shorten_after(&self, previous: &Self) -> Self {
+        let mut short = self.clone();
+        if self.entry_version() >= ENTRY_VERSION_OF_CLUSTER {
+            short.archive = Arc::new(self.archive.shorten_after(&previous.archive));
+        }
+        short
+    }
+
     /// Checks the rules that every stored configuration follows.
     pub fn check(&self) -> Result<(), EntryError> {
         validate_name(&self.cluster_name)?;
@@ -314,6 +323,7 @@ impl Configuration {
             self.archive.encode(out);
         }
         if self.entry_version() >= ENTRY_VERSION_OF_CLUSTER {
+            out.put_u16(self.archive.inherited);
             self.history.encode(out);
             out.put_u8(self.restore_rule.is_some().into());
             out.extend(self.restore_rule.iter().flat_map(RestoreRule::encode));
@@ -344,6 +354,7 @@ impl Configuration {
         let archive =
             (version >= ENTRY_VERSION_ARCHIVE).then(|| ArchiveRules::parse(&mut reader)).transpose()?;
         let has_history = version >= ENTRY_VERSION_OF_CLUSTER;
+        let inherited = if has_history { reader.u16()? } else { 0 };
         let history = has_history.then(|| LogHistory::parse(&mut reader)).transpose()?;
         let restore_rule = match has_history.then(|| reader.u8()).transpose()? {
             None | Some(0) => None,
@@ -386,7 +397,7 @@ impl Configuration {
             learners,
             standbys,
             addresses,
-            archive: Arc::new(archive.unwrap_or_default()),
+            archive: Arc::new(ArchiveRules { inherited, ..archive.unwrap_or_default() }),
             history: Arc::new(history.unwrap_or_default()),
             restore_rule,
         };

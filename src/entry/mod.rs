@@ -100,7 +100,7 @@ pub use row_time::{
 };
 pub use seal::{
     SealContext, encode_advance, encode_begin_tables, encode_configuration, encode_delete_producer,
-    encode_noop, encode_open_producer, encode_state_part, encode_trim,
+    encode_noop, encode_open_producer, encode_state_part, encode_trim, encode_whole_configuration,
 };
 pub use service_state::{STATE_PART_BYTES_MAX, StatePart};
 pub use signature::Signature;

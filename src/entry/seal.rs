@@ -13,6 +13,7 @@ use super::open_producer::{self, DeletedProducer, OpenProducer};
 use super::owned::Entry;
 use super::service_state::StatePart;
 use super::trim::LogStart;
+use super::view::EntryView;
 use crate::base::bytes::ByteWriter;
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset, ProducerId, Term};
@@ -129,8 +130,19 @@ pub fn encode_configuration(
     configuration.encode_body(&mut buffer);
     let jump = configuration.history.jump_at(context.index);
     assert!(jump.is_none_or(|jump| jump.first == context.base_offset), "a jump begins at the end of the log");
-    let details = jump.map_or(0, |jump| jump.span().count());
-    Ok(finish_version(configuration.entry_version(), buffer, EntryKind::Configuration, 0, details, context))
+    let skipped = jump.map_or(0, |jump| jump.span().count());
+    Ok(finish_version(configuration.entry_version(), buffer, EntryKind::Configuration, 0, skipped, context))
+}
+
+/// A configuration entry as a checkpoint stores it: with the erasures that it inherits from the `previous` configuration.
+pub fn encode_whole_configuration(
+    entry: &EntryView<'_>,
+    previous: Option<&Configuration>,
+) -> Result<Entry, EntryError> {
+    let EntryHeader { term, index, prev_chain, base_offset, log_time_ns, timestamp_unix_ns, .. } =
+        *entry.header();
+    let context = SealContext { term, index, prev_chain, base_offset, log_time_ns, timestamp_unix_ns };
+    encode_configuration(&context, &entry.configuration_after(previous)?)
 }
 
 /// An entry that opens a producer's name.

@@ -2,6 +2,8 @@
 //!
 //! `parse` verifies the checksums without a copy. The body is decoded only on request, by the method for its kind.
 
+use std::sync::Arc;
+
 use super::advance::PositionsView;
 use super::archive::Span;
 use super::configuration::Configuration;
@@ -92,7 +94,7 @@ impl<'a> EntryView<'a> {
         EventsView::parse(base_offset, event_count, self.body())
     }
 
-    /// Decodes the configuration in an entry of kind [`EntryKind::Configuration`].
+    /// Decodes the configuration in an entry of kind [`EntryKind::Configuration`]. Of the erasures, it may have only the newest ones.
     pub fn configuration(&self) -> Result<Configuration, EntryError> {
         self.expect(EntryKind::Configuration)?;
         let configuration = Configuration::decode_body(self.header.version, self.body())
@@ -103,6 +105,14 @@ impl<'a> EntryView<'a> {
         agrees
             .then_some(configuration)
             .ok_or(EntryError::Malformed("a configuration has another jump than its header"))
+    }
+
+    /// The configuration with all erasures. `previous` is the whole configuration before this entry, if the log has one.
+    pub fn configuration_after(&self, previous: Option<&Configuration>) -> Result<Configuration, EntryError> {
+        let mut configuration = self.configuration()?;
+        let previous = previous.map(|previous| Arc::clone(&previous.archive)).unwrap_or_default();
+        Arc::make_mut(&mut configuration.archive).inherit(&previous)?;
+        Ok(configuration)
     }
 
     /// Decodes the contents of an entry of kind [`EntryKind::OpenProducer`].

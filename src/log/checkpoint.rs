@@ -133,6 +133,7 @@ pub struct Checkpoint {
     pub chain: u64,
     pub next_offset: Offset,
     pub log_time_ns: u64,
+    /// It lists all erasures, so it can differ from the entry in the log.
     pub configuration: Entry,
     /// The producers' table, as `stream` encodes it.
     pub producers: Vec<u8>,
@@ -172,7 +173,7 @@ impl Checkpoint {
                 && header.index <= index
                 && header.term <= term
                 && header.total_bytes == raw.configuration_bytes
-                && entry.view().configuration().is_ok()
+                && entry.view().configuration_after(None).is_ok()
         });
         let configuration = configuration.ok_or(Damaged("invalid configuration"))?;
         let id = EntryId::new(term, index);

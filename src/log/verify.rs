@@ -126,7 +126,7 @@ impl RecoveryVisitor for NewestConfiguration {
     fn entry(&mut self, entry: &EntryView<'_>, _commit_hint: LogIndex) {
         let header = entry.header();
         if header.kind == EntryKind::Configuration && header.index > self.checkpoint {
-            self.newest = entry.configuration().ok();
+            self.newest = entry.configuration_after(self.newest.as_ref()).ok();
         }
     }
 }

@@ -13,7 +13,7 @@
 use std::fmt::Display;
 
 use super::Batcher;
-use super::members::{ConfigurationChange, NextConfiguration, encode_members};
+use super::members::{ConfigurationChange, NextConfiguration};
 use super::publishing::WaitingRequest;
 use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::Clock;
@@ -129,7 +129,8 @@ impl<C: Clock> Batcher<C> {
         // The events of the open batch come first.
         self.publishing.seal_batch(&mut self.cx);
         let id = self.cx.raft.propose_membership(membership).map_err(|_| ChangeOutcome::NotReady)?;
-        let entry = encode_members(&self.publishing.seal_context(id, &self.cx), next);
+        let entry =
+            self.members.configurations().encode_next(&self.publishing.seal_context(id, &self.cx), next);
         self.publishing.note_appended(&entry, &self.cx);
         self.append(entry);
         self.cx.counters.member_changes.increment();

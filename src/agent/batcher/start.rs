@@ -82,9 +82,7 @@ impl<C: Clock> Batcher<C> {
         let log =
             LogTail::new(start.applied, start.suffix, start.chains, start.last_log_time_ns, bytes_limit);
         assert_eq!(log.last().index, last, "recovery returns all entries after the applied one");
-        let configuration = start.configurations.newest().clone();
-        let configurations =
-            Configurations::new(start.configurations.index(), configuration, start.committed_configuration);
+        let configurations = Configurations::new(start.configurations, start.committed_configuration);
         let peers = Peers::new(std::mem::take(&mut rings.peers), counters);
         show_settings(&settings.retention, counters);
         let raft = Raft::new(core, start.restored);

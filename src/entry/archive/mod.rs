@@ -13,6 +13,7 @@
 //! offsets that no node has, and that an operator has *given up*. A rule's `raised` is the version that last increased its first
 //! offset.
 
+mod inherited;
 mod rule;
 mod span;
 mod stored;
@@ -95,6 +96,8 @@ pub struct ArchiveRules {
     pub rules: Vec<KeepRule>,
     /// The oldest one is first.
     pub erasures: Vec<Erasure>,
+    /// The number of older erasures that the list lacks. Only rules that were read from a single entry lack any; see [`Self::inherit`].
+    pub inherited: u16,
     /// The spans that no node had, and that an operator has given up. They are sorted, and don't overlap.
     pub lost: Vec<Span>,
     /// `None`: the rules were last changed before cluster version 9.
@@ -227,7 +230,8 @@ impl ArchiveRules {
             Some(_) => self.rules.iter().map(rule_bytes).sum::<usize>() <= RULES_BYTES_MAX,
             None => self.rules.len() <= KEEP_RULES_MAX && self.lost.len() <= LOST_SPANS_WITHOUT_HISTORY_MAX,
         };
-        has_space && self.erasures.len() <= ERASURES_MAX && self.lost.len() <= LOST_SPANS_MAX
+        let erasure_count = self.erasures.len() + usize::from(self.inherited);
+        has_space && erasure_count <= ERASURES_MAX && self.lost.len() <= LOST_SPANS_MAX
     }
 
     pub(super) fn check(&self) -> Result<(), EntryError> {
@@ -237,6 +241,7 @@ impl ArchiveRules {
         };
         let is_valid = self.is_within_limits()
             && self.rules.iter().all(is_valid_rule)
+            && (self.inherited == 0 || !self.erasures.is_empty())
             && self.stops.len() <= self.history.map_or(0, |_| STOPS_MAX)
             && self.rules.is_sorted_by(|one, next| one.pattern < next.pattern)
             && self.lost.is_sorted_by(|one, next| one.next <= next.first)

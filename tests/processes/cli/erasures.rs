@@ -4,7 +4,11 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tercet::archive::Erased;
+use tercet::backup::read_options;
 use tercet::config::Settings;
+use tercet::log::{RealDisk, read_entries};
+use tercet::protocol::archive::ArchiveChange;
 use tercet::{Due, Event, Reject, StartAt};
 
 use super::archive::{client, has_text, keep_briefly, publish_orders, tercet};
@@ -95,6 +99,28 @@ fn erased_text_stays_hidden_without_retention() {
     cluster.restore(&backup);
     cluster.wait_in_sync();
     assert!(!is_readable(&cluster, MARK) && is_readable(&cluster, "other"));
+}
+
+#[test]
+fn log_grows_in_proportion_to_erasures() {
+    let mut cluster = TestCluster::start(1);
+    spread_mark(&cluster);
+    erase_mark(&cluster);
+    let nodes = client(&cluster);
+    for key in 0..100_u32 {
+        let hash = Erased::Key(&key.to_le_bytes()).hash("orders");
+        nodes.change_archive(ArchiveChange::erase(hash)).expect("a leader");
+    }
+    cluster.kill_and_restart();
+    assert!(!is_readable(&cluster, MARK) && is_readable(&cluster, "other"));
+    assert_eq!(client(&cluster).archive_state().expect("a leader").rules.erasures.len(), 102);
+
+    let mut sizes = Vec::new();
+    read_entries(&RealDisk, &cluster.nodes[0].data_dir, &read_options(), &mut |entry, _| {
+        sizes.extend(entry.configuration().map(|_| entry.bytes().len()));
+    })
+    .expect("a log");
+    assert!(sizes.len() > 100 && sizes.iter().all(|bytes| *bytes < 500), "{sizes:?}");
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::entry::{Configuration, LogBase, LogStart};
 use crate::log::checkpoint::CHECKPOINT_BYTES_MAX;
 use crate::log::{Checkpoint, CheckpointRequest, ReplacedLog};
 use crate::protocol::peer::CheckpointChunk;
-use crate::raft::{MembershipLog, TermRuns};
+use crate::raft::{InForce, MembershipLog, TermRuns};
 use crate::stream::Producers;
 
 /// Collects the parts of a checkpoint.
@@ -172,7 +172,7 @@ impl<C: Clock> Batcher<C> {
         self.encoder = Default::default();
         self.publishing.install(producers, state, id.index);
         let entry = checkpoint.configuration;
-        let configurations = Configurations::new(entry.index(), configuration, entry);
+        let configurations = Configurations::new(InForce::new(entry.index(), configuration), entry);
         self.members.replace_configurations(configurations, &mut self.peers, &mut self.cx);
         self.cx.log.restart_after(&base, self.cx.now_ns);
         self.retention.restart(log_start);

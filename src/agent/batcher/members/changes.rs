@@ -18,7 +18,7 @@ use crate::base::ids::{Incarnation, LogIndex, NodeId, TERMS_SKIPPED};
 use crate::base::limits::NODES_MAX;
 use crate::entry::{
     CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Configuration, Entry, JUMPS_SINCE, Member, MemberAddresses,
-    SealContext, encode_configuration, encode_noop,
+    SealContext, encode_noop,
 };
 use crate::protocol::client::{ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow};
 use crate::protocol::frame::Protocol;
@@ -33,10 +33,6 @@ pub struct ConfigurationChange {
 
 /// The next configuration, and what it changes. `None` if the change was made already.
 pub type NextConfiguration = Result<Option<ConfigurationChange>, ChangeOutcome<'static>>;
-
-pub fn encode_members(context: &SealContext, configuration: &Configuration) -> Entry {
-    encode_configuration(context, configuration).expect("a checked configuration stays valid")
-}
 
 impl Members {
     /// The first entry of this node's leadership.
@@ -67,7 +63,7 @@ impl Members {
                 next.cluster_version
             );
         }
-        encode_members(context, &next)
+        self.configurations.encode_next(context, &next)
     }
 
     /// Whether events may be lost between the last entry and this first entry of a term.

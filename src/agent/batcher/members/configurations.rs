@@ -6,24 +6,22 @@
 //! `Incarnation(0)` means that the configuration doesn't *name* the member's data directory yet (rule 13). This file writes no files.
 
 use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
-use crate::entry::{Configuration, Entry, Member};
+use crate::entry::{
+    Configuration, Entry, Member, SealContext, encode_configuration, encode_whole_configuration,
+};
 use crate::raft::{InForce, Membership, MembershipError, MembershipLog};
 
-/// The configuration in force and the committed one.
-///
-/// The core knows which configuration entries a truncation could bring back. Their contents are in the log.
+/// The configuration in force and the committed one. All of them have the whole list of erasures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configurations {
-    /// The index of the entry with `newest`.
-    index: LogIndex,
-    newest: Configuration,
+    all: InForce<Configuration>,
     committed: Entry,
 }
 
 impl Configurations {
-    /// `newest` is in the entry at `index`.
-    pub const fn new(index: LogIndex, newest: Configuration, committed: Entry) -> Self {
-        Self { index, newest, committed }
+    /// `committed` has the oldest of them all.
+    pub const fn new(all: InForce<Configuration>, committed: Entry) -> Self {
+        Self { all, committed }
     }
 
     /// A configuration was appended. It is in force from now on, before it is committed.
@@ -31,29 +29,36 @@ impl Configurations {
     /// # Panics
     /// When the entry is not after the last configuration.
     pub fn push(&mut self, index: LogIndex, configuration: Configuration) {
-        assert!(index > self.index, "configurations follow each other: {index} after {}", self.index);
-        self.index = index;
-        self.newest = configuration;
+        self.all.push(index, configuration);
     }
 
-    /// A truncation has removed the configuration in force. An older one takes its place.
-    pub fn restore(&mut self, index: LogIndex, configuration: Configuration) {
-        self.index = index;
-        self.newest = configuration;
+    /// A truncation has removed the configuration in force. The one at `index` takes its place.
+    pub fn restore(&mut self, index: LogIndex) {
+        self.all.truncate_from(index.next());
+        assert_eq!(self.index(), index, "a truncation restores a configuration that was appended");
     }
 
-    pub fn set_committed(&mut self, entry: Entry) {
-        self.committed = entry;
+    pub fn commit(&mut self, entry: &Entry) {
+        let previous = self.committed();
+        self.committed = encode_whole_configuration(&entry.view(), Some(&previous))
+            .expect("the entry was read when it was appended");
+        self.all.committed(entry.index());
+    }
+
+    /// The entry that puts `next` in force.
+    pub fn encode_next(&self, context: &SealContext, next: &Configuration) -> Entry {
+        encode_configuration(context, &next.shorten_after(self.newest()))
+            .expect("a checked configuration stays valid")
     }
 
     /// The configuration in force, committed or not.
     pub const fn newest(&self) -> &Configuration {
-        &self.newest
+        self.all.newest()
     }
 
     /// The entry with the configuration in force.
     pub const fn index(&self) -> LogIndex {
-        self.index
+        self.all.index()
     }
 
     /// The last committed configuration. The first one of a log counts as committed: `tercet format` writes it.

@@ -18,7 +18,7 @@ mod configurations;
 mod contacts;
 mod hard_state;
 
-pub use self::changes::{ConfigurationChange, NextConfiguration, encode_members};
+pub use self::changes::{ConfigurationChange, NextConfiguration};
 pub use self::configurations::{Configurations, Own, memberships_of, recovery_advice};
 pub use self::hard_state::{Pins, halt_core};
 
@@ -138,7 +138,7 @@ impl Members {
 
     /// The configuration in `entry` is committed. The conductor must learn of it too.
     pub fn commit(&mut self, entry: &Entry, peers: &Peers, cx: &mut Context) {
-        self.configurations.set_committed(entry.clone());
+        self.configurations.commit(entry);
         self.pin_voters(peers, cx);
         self.is_conductor_outdated = true;
     }
@@ -283,7 +283,9 @@ impl Members {
     /// Puts the configuration of an entry that was just appended in force.
     pub fn configure(&mut self, entry: &Entry, peers: &mut Peers, cx: &mut Context) {
         let before = self.accepted_incarnations(peers);
-        let configuration = entry.configuration().map_err(|error| error.to_string());
+        let previous = self.configurations.newest();
+        let configuration =
+            entry.view().configuration_after(Some(previous)).map_err(|error| error.to_string());
         let checked = configuration.and_then(|configuration| {
             let membership = self.membership_of(&configuration, entry.id().term, &cx.raft);
             membership.map(|membership| (configuration, membership)).map_err(|error| error.to_string())
@@ -313,11 +315,7 @@ impl Members {
             return;
         }
         let before = self.accepted_incarnations(peers);
-        let committed = self.configurations.committed_entry();
-        let entry = if committed.index() == index { Some(committed) } else { cx.log.entries().get(index) };
-        let configuration = entry.and_then(|entry| entry.configuration().ok());
-        let configuration = configuration.expect("a configuration is committed, or its entry is in memory");
-        self.configurations.restore(index, configuration);
+        self.configurations.restore(index);
         self.members_changed(&before, peers, cx);
         self.check_contacts(&mut cx.raft);
     }
@@ -524,7 +522,7 @@ mod tests {
         let id = EntryId::new(Term(0), LogIndex(1));
         let log = LogTail::new(LogPosition::START, Vec::new(), RecentChains::default(), 0, 0);
         let entry = encode_configuration(&log.next_context(id, 0, 0), &first).unwrap();
-        let configurations = Configurations::new(LogIndex(1), first, entry);
+        let configurations = Configurations::new(crate::raft::InForce::new(LogIndex(1), first), entry);
         let hard_state = StoredHardState { pins, ..StoredHardState::default() };
         Members::new(NodeId(3), Incarnation(7), configurations, hard_state, 0)
     }

@@ -152,7 +152,8 @@ fn find_lost_entries(data_dir: &Path, error: &CheckError) -> Vec<LostRun> {
 pub fn dump(options: &LogOptions) -> Outcome {
     let data_dir = &find_backup(&options.data_dir);
     // An erasure follows its events. The second pass reports any damage.
-    let mut needs = ArchiveNeeds::default();
+    let mut needs =
+        ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
     let _ = check(data_dir, &mut |entry, _| needs.note(entry));
     let mut dump = Dump::new(stdout(), options.json, KeepFilter::new(Arc::clone(needs.rules())));
     let checked = check(data_dir, &mut |entry, hint| dump.entry(entry, hint));
