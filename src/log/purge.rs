@@ -20,37 +20,38 @@ use crate::entry::Erasure;
 pub struct PurgeRequest {
     /// The index of the newest erasure.
     pub since: LogIndex,
-    /// The erasures concern only events before this offset.
+    /// Segments that begin at this offset or later have no erased bytes. It grows while a snapshot with erased rows is written.
     pub before: Offset,
 }
 
 impl PurgeRequest {
-    pub fn of(erasures: &[Erasure]) -> Self {
-        Self {
-            since: erasures.iter().map(|erasure| erasure.since).max().unwrap_or_default(),
-            before: erasures.iter().map(|erasure| erasure.before).max().unwrap_or_default(),
-        }
+    /// `end` is the offset at which the bytes of the erasure end. The request includes all earlier erasures.
+    pub const fn new(erasure: &Erasure, end: Offset) -> Self {
+        Self { since: erasure.since, before: end }
+    }
+
+    pub fn includes(self, other: Self) -> bool {
+        self.since >= other.since && self.before >= other.before
     }
 }
 
 /// Where the files of the log can still have erased events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Purged {
-    /// For the erasures up to this index, erased events remain only in the entries of segments, and not in unused space.
-    pub since: LogIndex,
+    /// The erased bytes of this request remain only in the entries of segments, and not in unused space.
+    pub finished: PurgeRequest,
     /// The first event of all segments, also of trimmed ones that are not deleted yet.
     pub first_offset: Offset,
 }
 
 impl Purged {
-    /// The index of the first erasure of which a file may have a copy that readers don't see. They see the events from
-    /// `first_stored` on.
-    pub fn find_unfinished(&self, erasures: &[Erasure], first_stored: Offset) -> Option<LogIndex> {
-        let is_unfinished = |erasure: &&Erasure| {
-            let is_trimmed = erasure.before <= first_stored;
-            erasure.since > self.since || (is_trimmed && self.first_offset < erasure.before)
-        };
-        erasures.iter().filter(is_unfinished).map(|erasure| erasure.since).min()
+    /// Whether a file can have bytes of the erasure, which end at `end`, in another place than the events that readers see. These begin
+    /// at `first_stored`.
+    pub fn has_hidden_copy(&self, erasure: &Erasure, end: Offset, first_stored: Offset) -> bool {
+        if erasure.before > first_stored {
+            return erasure.since > self.finished.since;
+        }
+        !self.finished.includes(PurgeRequest::new(erasure, end)) || self.first_offset.min(first_stored) < end
     }
 }
 
@@ -68,8 +69,8 @@ pub(super) struct Purge {
     stale_files: Vec<PathBuf>,
     /// A file that was deleted can come back after a power loss.
     needs_directory_sync: bool,
-    /// The index of the newest erasure for which all work is done.
-    finished: LogIndex,
+    /// The last request for which all work is done.
+    finished: PurgeRequest,
     /// The state that the reader was last notified of.
     reported: Purged,
 }
@@ -103,7 +104,7 @@ impl Purge {
     }
 
     pub fn has_work(&self) -> bool {
-        self.finished < self.request.since
+        self.finished != self.request
     }
 
     /// A segment's file leaves the log. Returns whether it is free of erased events.
@@ -140,13 +141,13 @@ impl Purge {
     pub fn finish_if_clean(&mut self) {
         assert!(self.stale_files.is_empty() && !self.needs_directory_sync, "files are deleted first");
         if self.stale_segments.is_empty() {
-            self.finished = self.request.since;
+            self.finished = self.request;
         }
     }
 
     /// The state for the reader, if it has changed. The first segment on the disk begins at `first_offset`.
     pub fn take_report(&mut self, first_offset: Offset) -> Option<Purged> {
-        let purged = Purged { since: self.finished, first_offset };
+        let purged = Purged { finished: self.finished, first_offset };
         let has_changed = self.reported != purged;
         self.reported = purged;
         has_changed.then_some(purged)
@@ -155,24 +156,34 @@ impl Purge {
 
 #[cfg(test)]
 mod tests {
-    use super::{Erasure, LogIndex, Offset, Purged};
+    use super::{Erasure, LogIndex, Offset, PurgeRequest, Purged};
+
+    const ERASURE: Erasure =
+        Erasure { topic_crc: 0, selector: [0; 16], before: Offset(40), since: LogIndex(4) };
+
+    fn purged(since: u64, before: u64, first_offset: u64) -> Purged {
+        let finished = PurgeRequest { since: LogIndex(since), before: Offset(before) };
+        Purged { finished, first_offset: Offset(first_offset) }
+    }
 
     #[test]
     fn erasure_waits_for_files_that_readers_do_not_see() {
-        let erasure = |index: u64| Erasure {
-            topic_crc: 0,
-            selector: [0; 16],
-            before: Offset(10 * index),
-            since: LogIndex(index),
-        };
-        let find = |since, first_offset, first_stored| {
-            let purged = Purged { since: LogIndex(since), first_offset: Offset(first_offset) };
-            purged.find_unfinished(&[erasure(2), erasure(4)], Offset(first_stored)).map(|index| index.0)
-        };
-        assert_eq!(find(0, 50, 50), Some(2), "after a start");
-        assert_eq!(find(2, 50, 50), Some(4));
-        assert_eq!(find(4, 30, 50), Some(4), "a trimmed segment is still on the disk");
-        assert_eq!(find(4, 30, 30), None, "the log has the events, which `first_stored` shows");
-        assert_eq!(find(4, 40, 50), None);
+        let waits =
+            |purged: Purged, first_stored| purged.has_hidden_copy(&ERASURE, Offset(40), Offset(first_stored));
+        assert!(waits(purged(0, 0, 50), 50), "after a start");
+        assert!(waits(purged(2, 20, 50), 50));
+        assert!(waits(purged(4, 40, 30), 50), "a trimmed segment is still on the disk");
+        assert!(!waits(purged(4, 40, 30), 30), "the log has the events, which `first_stored` shows");
+        assert!(!waits(purged(4, 40, 40), 50));
+    }
+
+    #[test]
+    fn erasure_waits_for_late_parts() {
+        let waits =
+            |purged: Purged, first_stored| purged.has_hidden_copy(&ERASURE, Offset(60), Offset(first_stored));
+        assert!(waits(purged(4, 60, 50), 50), "the log has them");
+        assert!(waits(purged(4, 60, 50), 60), "their segment is still on the disk");
+        assert!(waits(purged(4, 40, 60), 60), "their segment may have been recycled");
+        assert!(!waits(purged(4, 60, 60), 60));
     }
 }

@@ -363,14 +363,14 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         self.archiving.hurry();
     }
 
-    /// Describes this node's archive. An erasure counts as finished only when the log's recycled files have no erased events either.
+    /// Describes this node's archive. The batcher adds which erasures the log's files have finished.
     pub fn describe_archive(&self, log_start: Offset) -> Option<ArchiveReport> {
-        let ArchiveWork { archive, is_ready, purged, .. } = &self.archiving;
-        let mut report = archive.report(log_start, self.log.first_offset()).filter(|_| *is_ready)?;
-        if let Some(since) = purged.find_unfinished(&archive.rules().erasures, report.first_stored) {
-            report.clean_index = report.clean_index.min(since.prev());
-        }
-        Some(report)
+        let ArchiveWork { archive, is_ready, .. } = &self.archiving;
+        archive.report(log_start, self.log.first_offset()).filter(|_| *is_ready)
+    }
+
+    pub const fn purged(&self) -> Purged {
+        self.archiving.purged
     }
 
     fn report_archive(&mut self, log_start: Offset) {
@@ -380,7 +380,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let failure = *failure;
         self.counters.archive_damage.set(archive.damage_count());
         let has_just_failed = std::mem::take(&mut self.archiving.has_just_failed);
-        self.send_archive_event(ArchiveEvent::Report { report, aged, failure, has_just_failed });
+        let purged = self.purged();
+        self.send_archive_event(ArchiveEvent::Report { report, purged, aged, failure, has_just_failed });
     }
 
     /// Answers a query of a client or a peer. The error says why the query should be retried.

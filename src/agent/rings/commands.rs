@@ -18,8 +18,8 @@ use crate::entry::{
     Configuration, CopiedList, Entry, EventView, LogBase, Member, Passing, Place, RowChange, Span, check_key,
 };
 use crate::log::{
-    CheckpointRequest, Corruption, DiskErrorKind, Pin, PurgeRequest, ReadError, ReplacedLog, ReservePlan,
-    SegmentStart, StoredHardState,
+    CheckpointRequest, Corruption, DiskErrorKind, Pin, PurgeRequest, Purged, ReadError, ReplacedLog,
+    ReservePlan, SegmentStart, StoredHardState,
 };
 use crate::net::SharedBytes;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
@@ -696,6 +696,7 @@ pub enum ArchiveEvent {
     Report {
         /// `None`: the reader doesn't know yet what the archive has.
         report: Option<ArchiveReport>,
+        purged: Purged,
         /// For each rule: the offset before which its events are too old.
         aged: Vec<Offset>,
         /// Why the reader can't write the archive.

@@ -86,8 +86,9 @@ impl<C: Clock> Batcher<C> {
     }
 
     fn request_purge(&mut self) {
-        let request = PurgeRequest::of(&self.archive_rules().erasures);
-        if request.since <= self.upkeep.purge.since {
+        let Some(newest) = self.archive_rules().newest_erasure() else { return };
+        let request = PurgeRequest::new(&newest, self.publishing.producers().find_erased_end(newest.before));
+        if self.upkeep.purge.includes(request) {
             return;
         }
         self.upkeep.purge = request;

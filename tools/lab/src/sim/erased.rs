@@ -21,7 +21,8 @@ fn find_erased_before(node: &SimNode, known: Offset) -> Option<Offset> {
     let trimmed = || erasures.iter().filter(|erasure| erasure.before <= first_stored);
     // A report takes long, and most turns need none.
     trimmed().find(|erasure| erasure.before > known)?;
-    let report = node.serving()?.batcher.with_late_parts(reader.describe_archive(first_stored)?);
+    let report =
+        node.serving()?.batcher.with_hidden_copies(reader.describe_archive(first_stored)?, reader.purged());
     trimmed().filter(|erasure| erasure.since <= report.clean_index).map(|erasure| erasure.before).max()
 }
 

@@ -26,7 +26,7 @@ use crate::archive::changes::{self, Place};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::entry::{ArchiveRules, Configuration, Erasure, FOREVER_NS, LogHistory, NEVER, Span};
-use crate::log::DiskErrorKind;
+use crate::log::{DiskErrorKind, Purged};
 use crate::metrics::{Counters, names};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 use crate::protocol::peer::Report;
@@ -160,7 +160,8 @@ impl<C: Clock> Batcher<C> {
         while let Some(event) = self.cx.rings.archive.receiver.pop() {
             work += 1;
             match event {
-                ArchiveEvent::Report { report, aged, failure, has_just_failed } => {
+                ArchiveEvent::Report { report, purged, aged, failure, has_just_failed } => {
+                    let report = report.map(|report| self.with_hidden_copies(report, purged));
                     self.note_own_report(report, aged, failure);
                     // This can change the reserve of disk space, append a no-op, or request a transfer of leadership.
                     self.keep_up_archive(failure, has_just_failed);
@@ -201,7 +202,7 @@ impl<C: Clock> Batcher<C> {
         if failure == Some(DiskErrorKind::Full) {
             self.cx.send_to_writer(LogCommand::FreeSpace);
         }
-        let Some(report) = report.map(|report| self.with_late_parts(report)) else { return };
+        let Some(report) = report else { return };
         let counters = &self.archiving.counters;
         counters.files.set(report.files);
         counters.bytes.set(report.bytes);
@@ -218,17 +219,16 @@ impl<C: Clock> Batcher<C> {
         self.retention.check_soon();
     }
 
-    /// An erasure isn't complete while this node's files have late parts of a snapshot (`stream/late_parts.rs`).
-    pub fn with_late_parts(&self, report: ArchiveReport) -> ArchiveReport {
-        let erasures = &self.archiving.rules.erasures;
-        let is_gone = |erasure: &Erasure| {
-            self.publishing.producers().find_erased_end(erasure.before) <= report.first_stored
+    /// An erasure isn't complete while this node's log files have its bytes in unused space, or in late parts of a snapshot
+    /// (`stream/late_parts.rs`).
+    pub fn with_hidden_copies(&self, report: ArchiveReport, purged: Purged) -> ArchiveReport {
+        let has_copy = |erasure: &&Erasure| {
+            let end = self.publishing.producers().find_erased_end(erasure.before);
+            purged.has_hidden_copy(erasure, end, report.first_stored)
         };
-        let first_left = erasures.get(erasures.partition_point(is_gone));
-        // For the other erasures, `first_stored` says that they aren't complete.
-        let late = first_left.filter(|erasure| erasure.before <= report.first_stored);
+        let unfinished = self.archiving.rules.erasures.iter().find(has_copy);
         let clean_index =
-            late.map_or(report.clean_index, |erasure| report.clean_index.min(erasure.since.prev()));
+            unfinished.map_or(report.clean_index, |erasure| report.clean_index.min(erasure.since.prev()));
         ArchiveReport { clean_index, ..report }
     }
 
