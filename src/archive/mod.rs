@@ -133,6 +133,11 @@ impl<D: Disk> Archive<D> {
         self.keep_filter.rules()
     }
 
+    /// The filter of these rules.
+    pub const fn keep_filter(&mut self) -> &mut KeepFilter {
+        &mut self.keep_filter
+    }
+
     pub const fn limits(&self) -> &ArchiveLimits {
         &self.limits
     }

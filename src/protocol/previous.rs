@@ -24,10 +24,13 @@ use crate::base::limits::{
 };
 use crate::entry::{Passing, Replay, Span};
 
+/// Most consumers in one search for waiting events. The client asks again for the others.
+const SEARCHED_MAX: usize = 64;
+
 mod kind {
     pub use crate::protocol::frame::kind::{
-        ADD_MEMBER, ADVANCE, CONSUMER_OPENED, OPEN_CONSUMER, OPEN_PRODUCER, PRODUCER_OPENED, READ_TABLE,
-        SUBSCRIBE,
+        ADD_MEMBER, ADVANCE, CONSUMER_OPENED, FIND_WAITING, OPEN_CONSUMER, OPEN_PRODUCER, PRODUCER_OPENED,
+        READ_TABLE, SUBSCRIBE,
     };
 
     pub const OPEN_ANONYMOUS_PRODUCER: u8 = 0x4a;
@@ -69,6 +72,7 @@ wire_messages! {
             table: &'a str as name(TOPIC_BYTES_MAX),
         },
         ADVANCE => Advance(advance: CountedAdvance<'a>),
+        FIND_WAITING => FindWaiting { request_id: u64, names: &'a str as name(SEARCHED_MAX * (PRODUCER_NAME_BYTES_MAX + 1)) },
         SET_IDS_MAX => SetIdsMax { request_id: u64, ids_max: u32 },
         READ_TABLE => ReadTable {
             request_id: u64,
@@ -185,6 +189,10 @@ impl<'a> Request<'a> {
                 Self::of_opening(Consumer { request_id, name }, opening)?
             }
             ClientMessage::Advance(advance) => Self::Advance(CountedAdvance(advance)),
+            ClientMessage::FindWaiting { request_id, names } => {
+                let end = names.match_indices('\n').nth(SEARCHED_MAX - 1).map_or(names.len(), |(at, _)| at);
+                Self::FindWaiting { request_id, names: &names[..end] }
+            }
             ClientMessage::ChangeIds {
                 request_id,
                 change: IdsChange::Defaults { age_ns: 0, ids_max, total: 0 },
@@ -263,6 +271,7 @@ impl<'a> Request<'a> {
                 open(consumer, Opening::Create { position, passing, is_shared, filter, table })
             }
             Self::Advance(CountedAdvance(advance)) => ClientMessage::Advance(advance),
+            Self::FindWaiting { request_id, names } => ClientMessage::FindWaiting { request_id, names },
             Self::SetIdsMax { request_id, ids_max } => ClientMessage::ChangeIds {
                 request_id,
                 change: IdsChange::Defaults { age_ns: 0, ids_max, total: 0 },

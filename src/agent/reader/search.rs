@@ -15,7 +15,7 @@ use crate::agent::rings::commands::{ColdReadError, ColdReadRequest, Found, Wante
 use crate::archive::{Archive, ArchiveError, Archived, RunWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::entry::{self, Entry, EntryView, Passing, Retry, TopicCounts, TopicRow};
-use crate::log::{Disk, ListError, ListHeader, LogReader, TopicLists};
+use crate::log::{Disk, DiskFile, ListError, ListHeader, LogReader, TopicLists};
 use crate::protocol::client::TOPIC_ROWS_BYTES;
 use crate::stream::{Cursor, TopicFilter};
 
@@ -235,7 +235,7 @@ impl<D: Disk> Search<'_, D> {
 
         let cursor = Cursor::new(first, filter.clone());
         let mut bytes: usize = found.entries.iter().map(Entry::len_bytes).sum();
-        let has_more = self.read_piece(first, |entry| {
+        let has_more = read_piece(self.log, self.request, first, |entry| {
             // Decoding cannot fail: the log has checked the entry.
             if cursor.wants(entry).unwrap_or(false) {
                 bytes += entry.bytes().len();
@@ -303,7 +303,7 @@ impl<D: Disk> Search<'_, D> {
             }
             end = end.min(if list.first_offset > first { list.first_offset } else { list.next_offset });
         }
-        let has_more = self.read_piece(first, |entry| {
+        let has_more = read_piece(self.log, self.request, first, |entry| {
             counts.add_entry(entry, |offset, topic| offset >= first && is_wanted(topic));
             found.next_offset = entry.header().next_offset();
             found.next_offset < end && counts.encoded_bytes() < TOPIC_ROWS_BYTES
@@ -330,24 +330,23 @@ impl<D: Disk> Search<'_, D> {
             }
         }
     }
+}
 
-    /// Passes entries to `take`, from the entry that contains `offset` on. If finding that entry needs a long scan, this does only a part
-    /// of the scan, and the caller must call again. Returns false if the readable log ends before `offset`.
-    pub fn read_piece(
-        &mut self,
-        offset: Offset,
-        take: impl FnMut(&EntryView<'_>) -> bool,
-    ) -> Result<bool, ColdReadError> {
-        let upto = self.request.upto;
-        let bytes_max = self.request.bytes_max as u64;
-        if !self.log.approach(offset)? {
-            return Ok(true);
-        }
-        let first = self.log.find_index_of_offset(offset)?;
-        let Some(first) = first.filter(|first| *first <= upto) else { return Ok(false) };
-        self.log.visit(first, upto, bytes_max, take)?;
-        Ok(true)
+/// Passes entries to `take`, from the entry that contains `offset` on. If finding that entry needs a long scan, this does only a part
+/// of the scan, and the caller must call again. Returns false if the readable log ends before `offset`.
+pub(super) fn read_piece<F: DiskFile>(
+    log: &mut LogReader<F>,
+    request: &ColdReadRequest,
+    offset: Offset,
+    take: impl FnMut(&EntryView<'_>) -> bool,
+) -> Result<bool, ColdReadError> {
+    if !log.approach(offset)? {
+        return Ok(true);
     }
+    let first = log.find_index_of_offset(offset)?;
+    let Some(first) = first.filter(|first| *first <= request.upto) else { return Ok(false) };
+    log.visit(first, request.upto, request.bytes_max as u64, take)?;
+    Ok(true)
 }
 
 impl Found {

@@ -8,10 +8,9 @@
 //! replaces later.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::filter_groups::FilterGroups;
-use super::search::{MatchSpan, STEPS_MAX, Search};
+use super::search::{MatchSpan, STEPS_MAX, Search, read_piece};
 use crate::agent::rings::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
 use crate::archive::KeepFilter;
 use crate::base::ids::{LogIndex, Offset};
@@ -144,10 +143,10 @@ impl<D: Disk> Search<'_, D> {
 
         let log_start = self.log_start;
         let mut groups = group_unfinished(scans, |_| true);
-        let erasures = &mut KeepFilter::new(Arc::clone(self.archive.rules()));
+        let erasures = self.archive.keep_filter();
         let mut left = unfinished(scans).count();
         let mut read_to = first;
-        let has_more = self.read_piece(first, |entry| {
+        let has_more = read_piece(self.log, self.request, first, |entry| {
             left -= scan_entry(entry, scans, &mut groups, erasures, log_start, log_time_ns);
             read_to = entry.header().next_offset();
             left > 0

@@ -18,10 +18,10 @@ use crate::base::bytes::ByteWriter;
 
 /// Most consumers in one reply.
 pub const CONSUMERS_PAGE_MAX: usize = 256;
-/// Most consumers in one search for waiting events. Each search reads the log once. A node of release 0.5 answers only for the first 64.
+/// Most consumers in one search for waiting events. Each search reads the log once.
 pub const SEARCHED_MAX: usize = 4096;
 /// Longest list of consumer names in such a search, with a newline after each name.
-pub const SEARCHED_BYTES_MAX: usize = 64 * (PRODUCER_NAME_BYTES_MAX + 1);
+pub const SEARCHED_BYTES_MAX: usize = u16::MAX as usize;
 
 /// Where a consumer continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
