@@ -225,7 +225,6 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
             // A file that has only a byte order mark is empty.
             lines.retain(|line| !is_end || line.start < line.end);
         }
-        // The lines before the first bad line are still delivered.
         let problem = find_bad_line(&bytes, &lines, rest, rules, lines_before);
         if let Some((good_lines, _)) = problem {
             lines.truncate(good_lines);

@@ -13,7 +13,6 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::shared::{warn_if_limited, warn_if_undecided};
 use super::shortening::{Deleted, to_filter};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::last_argument;
@@ -402,4 +401,23 @@ fn list(cluster: &Cluster, is_json: bool) -> Result<(), Failure> {
         .iter()
         .for_each(|lost| text += &format!("given up: the offsets {} to {}\n", lost.first, lost.next.prev()));
     Ok(output::print_stdout(text)?)
+}
+
+/// The nodes leave out the topics and consumers that a client may not see.
+fn warn_if_limited(cluster: &Cluster) {
+    let reason = match cluster.is_administrator() {
+        Ok(true) => return,
+        Ok(false) => "this client is no administrator".to_owned(),
+        Err(error) => format!("cannot check the permissions of this client ({error})"),
+    };
+    output::print_stderr(format_args!(
+        "warning: {reason}, so it may not see all events, copies and consumers"
+    ));
+}
+
+/// A change can be committed although its reply is lost. The next run would then not show these events.
+fn warn_if_undecided(error: &Error, events: &str) {
+    if error.is_temporary() {
+        output::print_stderr(format_args!("warning: the cluster may still delete {events}"));
+    }
 }
