@@ -64,7 +64,7 @@ fn find_erased(node: &SimNode, erasures: &[Erasure], history: &Arc<LogHistory>) 
         alone.put(&path, &node.disk.bytes(&path));
         let mut archive = open(&alone, &show_all(header.newest_rules, Offset(1)), history);
         let take = |archived: Archived<'_>| {
-            if is_erased(erasures, archived.event.topic, archived.offset) {
+            if is_erased(erasures, &archived.event, archived.offset) {
                 found = Some(archived.offset);
             }
         };
@@ -275,7 +275,7 @@ impl Cluster {
                     rules.rules.iter().any(|it| it.matches(event.topic) && offset >= it.keeping.first_offset);
                 let producer =
                     events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
-                if is_kept && !is_erased(erasures, event.topic, offset) {
+                if is_kept && !is_erased(erasures, &event, offset) {
                     kept.push((offset, event_hash(producer, event.sequence, event.body)));
                 }
             }

@@ -93,10 +93,25 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
     },
     Profile {
         name: "erased-copies",
-        about: "rows are erased while snapshots are written, and a consumer then makes dead letters of them",
+        about: "rows are erased, and a consumer then makes dead letters of them",
         adjust: delete_soon_under_little_load,
         script: Some(|cluster| cluster.run_checks(Kind::HeldRowEraser, 40, rare::ERASED_ROW_SEARCHED)),
         reaches: &[rare::ERASED_ROW_SEARCHED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "late-parts",
+        about: "events are erased while snapshots of the tables are written across segments",
+        adjust: |plan| {
+            delete_soon_under_little_load(plan);
+            let limits = &mut plan.shape.batcher.service;
+            limits.part_bytes = 32;
+            limits.parts_ahead = 4096;
+            limits.growth_bytes_min = 4 << 10;
+            limits.save_pause_ns = 0;
+        },
+        script: Some(|cluster| cluster.run_checks(Kind::SnapshotEraser, 30, rare::ERASED_DURING_SNAPSHOTS)),
+        reaches: &[rare::ERASED_DURING_SNAPSHOTS],
         ..Profile::PLAIN
     },
     Profile {

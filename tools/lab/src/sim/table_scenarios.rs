@@ -99,6 +99,9 @@ impl Cluster {
             if is_right { Ok(()) } else { Err(Violation::new(invariant, "it is not so")) }
         };
         self.stop_events()?;
+        // If retention has overtaken a consumer, its restarts would let the log grow.
+        let consumers = self.programs_of(|kind| matches!(kind, Kind::State { .. }));
+        consumers.for_each(|program| program.record_mut().is_stopping = true);
         // The supervisor of a real node measures these.
         let nodes = self.nodes.iter().flat_map(|node| &node.running);
         let free = Vec::from_iter(nodes.map(|node| {

@@ -76,6 +76,7 @@ pub const TOPIC_LISTS_COPIED: &str = "topic_lists_copied";
 pub const FULL_ARCHIVES_FREED: &str = "full_archives_freed";
 pub const ERASED_ROW_WATCHED: &str = "erased_row_watched";
 pub const ERASED_ROW_SEARCHED: &str = "erased_row_searched";
+pub const ERASED_DURING_SNAPSHOTS: &str = "erased_during_snapshots";
 pub const CLOCK_STEP_FOUND: &str = "clock_step_found";
 pub const TRIMMED_BEFORE_ARCHIVE_STEP: &str = "trimmed_before_archive_step";
 pub const QUIET_LOG_TRIMMED: &str = "quiet_log_trimmed";

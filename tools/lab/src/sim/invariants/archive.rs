@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use tercet::archive::Erased;
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset};
-use tercet::entry::{ArchiveRules, Erasure, LogHistory, Span};
+use tercet::entry::{
+    ArchiveRules, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, LogHistory,
+    RETRY_ATTRIBUTE, Span,
+};
 
 #[derive(Default)]
 pub struct Archives {
@@ -55,9 +58,21 @@ pub struct FilesState {
     pub forgotten: LogIndex,
 }
 
-/// The events of publishers have no key.
-pub fn is_erased(erasures: &[Erasure], topic: &str, offset: Offset) -> bool {
-    let selectors = || [Erased::All, Erased::Offset(offset)].map(|erased| erased.hash(topic).selector);
-    let crc = tercet::base::checksum::crc32(topic.as_bytes());
-    erasures.iter().any(|it| it.topic_crc == crc && offset < it.before && selectors().contains(&it.selector))
+/// Whether an erasure covers the event, or the one that it repeats as a dead letter or a retry. The events of publishers have no key.
+pub fn is_erased(erasures: &[Erasure], event: &EventView<'_>, offset: Offset) -> bool {
+    let text = |name| event.attributes.get(name).and_then(|value| str::from_utf8(value).ok());
+    let number = |name| text(name)?.parse().ok().map(Offset);
+    let covers = |topic: &str, original: Offset| {
+        let selectors = || [Erased::All, Erased::Offset(original)].map(|erased| erased.hash(topic).selector);
+        let crc = tercet::base::checksum::crc32(topic.as_bytes());
+        erasures
+            .iter()
+            .any(|it| it.topic_crc == crc && offset < it.before && selectors().contains(&it.selector))
+    };
+    let covers_event = |topic: &str, original: Offset| {
+        covers(topic, original) || number(RETRY_ATTRIBUTE).is_some_and(|retried| covers(topic, retried))
+    };
+    let letter_of = text(LETTER_TOPIC_ATTRIBUTE).zip(number(LETTER_OFFSET_ATTRIBUTE));
+    covers_event(event.topic, offset)
+        || letter_of.is_some_and(|(topic, original)| covers_event(topic, original))
 }

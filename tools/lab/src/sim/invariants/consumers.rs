@@ -4,12 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::archive::is_erased;
 use super::{End, Invariant};
 use crate::sim::workload::filter_of;
 use crate::sim::workload::{Output, has_outputs, partition_of_input};
 use crate::sim::workload::{is_consumer, is_input};
 use tercet::base::ids::{Epoch, LogIndex, Offset, ProducerId};
-use tercet::entry::{ArchiveRules, Entry, EntryKind, OpenProducer, Passing, partition_of, split_partition};
+use tercet::entry::{
+    ArchiveRules, Entry, EntryKind, EventView, OpenProducer, Passing, partition_of, split_partition,
+};
 
 /// The consumer that uses `next`, and its filters.
 pub const READER: &str = "reader";
@@ -80,8 +83,8 @@ impl Invariant for Consumers {
 struct Log<'a> {
     consumers: BTreeMap<String, Known>,
     publishers: BTreeSet<ProducerId>,
-    /// The events that need outputs, with their topics.
-    inputs: Vec<(Offset, &'a str)>,
+    /// The events that need outputs. A consumer may pass an erased one.
+    inputs: Vec<(Offset, EventView<'a>)>,
     /// The first start that the leader has given to a partition of each shared consumer.
     first_starts: BTreeMap<&'a str, OpenProducer<'a>>,
     /// The first entry that has opened a partition of each shared consumer.
@@ -139,6 +142,7 @@ impl<'a> Log<'a> {
             }
             EntryKind::Configuration => {
                 let rules = entry.view().configuration().map_err(|error| error.to_string())?.archive;
+                self.inputs.retain(|(offset, event)| !is_erased(&rules.erasures, event, *offset));
                 self.rules.insert(rules.index, rules);
             }
             EntryKind::Events => self.add_events(entry)?,
@@ -193,7 +197,7 @@ impl<'a> Log<'a> {
         };
         let end = passing.before.min(self.log_start);
         let trimmed = self.inputs.iter().take_while(|(input, _)| *input < end);
-        trimmed.filter(|(input, topic)| !is_kept(*input, topic)).map(|(input, _)| *input).collect()
+        trimmed.filter(|(input, event)| !is_kept(*input, event.topic)).map(|(input, _)| *input).collect()
     }
 
     fn add_events(&mut self, entry: &'a Entry) -> Result<(), String> {
@@ -204,7 +208,7 @@ impl<'a> Log<'a> {
             let producer = events.producers().get(event.producer_slot).ok_or("an event has no producer")?;
             let Some(known) = self.consumers.get_mut(producer.name) else {
                 if has_outputs(offset) && is_input(producer.name, event.topic) {
-                    self.inputs.push((offset, event.topic));
+                    self.inputs.push((offset, event));
                 }
                 continue;
             };
@@ -273,10 +277,14 @@ fn check_epoch(known: &Known, epoch: Epoch) -> Result<(), String> {
 }
 
 /// Moves the position over events that need no outputs.
-fn move_position(known: &mut Known, position: Offset, inputs: &[(Offset, &str)]) -> Result<(), String> {
+fn move_position(
+    known: &mut Known,
+    position: Offset,
+    inputs: &[(Offset, EventView<'_>)],
+) -> Result<(), String> {
     let next = inputs.partition_point(|(input, _)| *input < known.position);
-    let is_own = |(input, topic): &&(Offset, &str)| {
-        topic.starts_with(known.filter)
+    let is_own = |(input, event): &&(Offset, EventView<'_>)| {
+        event.topic.starts_with(known.filter)
             && !known.deleted.contains(input)
             && known.partition.is_none_or(|partition| partition_of_input(*input) == partition)
     };

@@ -99,7 +99,7 @@ impl Invariant for Subscriptions {
         for subscription in self.subscriptions.values() {
             wanted.entry(subscription.filter).or_default();
         }
-        // Readers get an erased event while it is in the log, and may get it until each node knows the erasure.
+        // Readers may get an erased event until each node knows the erasure.
         let configurations = end.log().iter().filter(|entry| entry.header().kind == EntryKind::Configuration);
         let rules = configurations.filter_map(|entry| entry.view().configuration().ok()).map(|it| it.archive);
         let all_rules: Vec<_> = rules.collect();
@@ -109,9 +109,7 @@ impl Invariant for Subscriptions {
             end.log().iter().filter(|_| !erasures.is_empty()).filter_map(|entry| entry.events().ok());
         let mut erased = BTreeSet::new();
         for events in events {
-            erased.extend(
-                events.iter().filter(|(at, it)| is_erased(&erasures, it.topic, *at)).map(|(at, _)| at),
-            );
+            erased.extend(events.iter().filter(|(at, it)| is_erased(&erasures, it, *at)).map(|(at, _)| at));
         }
         self.subscriptions.values_mut().for_each(|it| it.got.retain(|offset| !erased.contains(offset)));
         for (text, offsets) in &mut wanted {

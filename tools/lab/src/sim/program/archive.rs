@@ -15,7 +15,6 @@ use tercet::{Cluster, Error, Read, ReadFrom, Reading, StartAt};
 /// Only a jump reaches this offset.
 const JUMPED_OFFSET_MIN: u64 = 1 << 40;
 const PATTERNS: [&str; 5] = ["quakes", "t/*", "t/a", "flights", "q*"];
-/// No consumer reads this topic alone, so only subscribers must allow for its erased events.
 const ERASED_TOPIC: &str = "flights";
 const FILTERS: [&str; 8] =
     ["quakes", "t/*", "t/a", "flights", "t/rare", "quakes t/b", "quakes t/* flights", "q* t/*"];

@@ -10,6 +10,7 @@ use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::Offset;
 use tercet::entry::NEVER;
 use tercet::ops::erase::{Target, erase, list_unapplied, visit_events};
+use tercet::protocol::archive::ArchiveChange;
 use tercet::{Cluster, Error, ReadFrom, Reject, StartAt};
 
 const INVARIANT: &str = "no reader gets erased data";
@@ -75,6 +76,19 @@ pub fn erase_held_rows(machine: &Machine, cluster: &Cluster) -> Result<(), Error
             machine.record.borrow_mut().fail(INVARIANT, format!("it is at the offsets {places:?}"));
         }
         machine.record.borrow_mut().checks += u64::from(read.is_ok());
+    }
+    Ok(())
+}
+
+/// Gives the tables a state whose snapshot takes many parts, and then erases all the time. The nodes' files are checked after each turn.
+pub fn erase_during_snapshots(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
+    cluster.table(TABLE)?.put("large", [0; 4000])?;
+    while machine.check().is_ok() && !machine.record.borrow().is_stopping {
+        cluster.change_archive(ArchiveChange::erase(
+            Erased::Key(&machine.now_ns().to_le_bytes()).hash("other"),
+        ))?;
+        machine.record.borrow_mut().checks += 1;
+        machine.sleep(machine.between(0, 400) * NS_PER_MS);
     }
     Ok(())
 }

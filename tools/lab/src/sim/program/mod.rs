@@ -79,6 +79,8 @@ pub enum Kind {
     RowEraser,
     /// It erases rows that a consumer has, and then searches for their data.
     HeldRowEraser,
+    /// It erases while snapshots of a large row are written.
+    SnapshotEraser,
     /// It checks that reads by time fail at wrong clocks.
     ClockChecker,
     /// It names a cluster id in its list of servers.
@@ -183,6 +185,8 @@ pub struct Record {
     pub is_overtaken: bool,
     /// Each name that it has opened: its number in facts, and the most failures that it has had or requested.
     opened: BTreeMap<(ProducerId, Epoch), (u16, FailureCounts)>,
+    /// The most crashes of earlier programs that a leader has reported to it.
+    pub reported_crashes: u32,
     /// The event that it has announced in each partition, until the leader answers.
     announced: BTreeMap<usize, Offset>,
     /// The names that it has opened without a position, until the cluster confirms one.
@@ -347,6 +351,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::Eraser => (archive::erase_often(machine, &cluster), 100),
             Kind::Historian => (archive::read_history(machine, &cluster), 200),
             Kind::RowEraser => (history::erase_row(machine, &cluster), 100),
+            Kind::SnapshotEraser => (erase::erase_during_snapshots(machine, &cluster), 100),
             Kind::HeldRowEraser => (erase::erase_held_rows(machine, &cluster), 100),
             Kind::ClockChecker => (history::check_clock_steps(machine, &cluster), 100),
             Kind::IdChecker => (cluster_id::check(machine, &servers), 200),

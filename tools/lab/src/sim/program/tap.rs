@@ -125,9 +125,10 @@ impl Tap {
                     .opened
                     .entry(owner)
                     .and_modify(|(_, most)| most.attempts = attempts.max(most.attempts));
-                if let Some(&(consumer, _)) =
-                    record.opened.get(&owner).filter(|_| advance.suspects == Suspects::Event)
-                {
+                // The protocol of 0.5 has one number for an announcement and for failed attempts.
+                let is_announcement =
+                    advance.suspects == Suspects::Event && self.protocol == Protocol::Current;
+                if let Some(&(consumer, _)) = record.opened.get(&owner).filter(|_| is_announcement) {
                     let partition = usize::from(consumer - record.number);
                     record.announced.insert(partition, position);
                 }
@@ -219,6 +220,7 @@ impl Tap {
         let consumer = record.number + partition as u16;
         record.unstored.retain(|(other, _)| *other != partition);
         record.announced.remove(&partition);
+        record.reported_crashes = record.reported_crashes.max(crashes);
         let counts = FailureCounts { attempts, crashes };
         record.opened.insert((producer_id, epoch), (consumer, counts));
         if position == Offset::ZERO {

@@ -45,6 +45,13 @@ impl Cluster {
             excuse(worker);
         }
         self.run_for(8 * NS_PER_S)?;
+        let mut all = self.workers.iter().flat_map(|workers| workers.list.iter().flatten());
+        if all.any(|worker| worker.record().reported_crashes > 0) {
+            return Err(Violation::new(
+                "replaced programs have not failed",
+                "the frozen one counts as crashed",
+            ));
+        }
         let all = self.workers.iter_mut().flat_map(|workers| workers.list.iter_mut().enumerate());
         all.filter(|(other, _)| *other != place).for_each(|(_, worker)| *worker = None);
         self.run_for(4 * NS_PER_S)?;
