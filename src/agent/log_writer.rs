@@ -574,6 +574,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         // wait for the checkpoint: under load there may always be another step.
         let stepped = !self.store.is_syncing() && (self.store.seal_step()? || self.checkpoint_step()?);
         self.begin_writeback()?;
+        self.store.shrink_cache();
         if self.store.has_removed_files() {
             self.store.release_removed_files()?;
         }

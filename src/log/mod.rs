@@ -44,6 +44,7 @@ mod hold;
 mod hot_tail;
 mod identity;
 pub mod layout;
+mod page_cache;
 mod published;
 mod purge;
 mod reader;

@@ -34,6 +34,7 @@ use super::error::LogError;
 use super::files::Files;
 use super::hard_state::{NUMBERS_PER_WRITE, StoredHardState};
 use super::layout::ENTRIES_POSITION;
+use super::page_cache::CachedSlices;
 use super::purge::Purge;
 use super::reserve::{Borrower, ReservePlan};
 use super::segment::{CatalogChange, SegmentStart};
@@ -74,6 +75,7 @@ pub struct LogStore<D: Disk> {
     purge: Purge,
     watermark: Watermark,
     syncs: Syncs,
+    cached: CachedSlices,
     topic_counter: TopicCounter,
     checkpoints: Checkpoints<D::File>,
     /// In a `memory` cluster: the log's end in `/dev/shm`. With it, the next start notices whether the page cache has lost entries.

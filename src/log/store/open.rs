@@ -35,6 +35,7 @@ use crate::log::identity::Identity;
 use crate::log::layout::{
     ENTRIES_POSITION, HARD_STATE_NAME, LOCK_NAME, REPAIR_NAME, SPARE_NAME, parse_segment_name, segment_name,
 };
+use crate::log::page_cache::CachedSlices;
 use crate::log::purge::Purge;
 use crate::log::recovery::{Depth, EntriesOnly, LogDirectory, RecoveryReport, RecoveryVisitor, Survey};
 use crate::log::scanner::{Scanner, Tail};
@@ -158,6 +159,7 @@ impl<D: Disk> LogStore<D> {
             purge: Purge::default(),
             watermark: Watermark::new(recovered.commit_hint),
             syncs: Syncs::default(),
+            cached: CachedSlices::default(),
             topic_counter: TopicCounter::default(),
             checkpoints: Checkpoints::new(&survey.checkpoints),
             end_record: EndRecord::new(identity.incarnation),

@@ -15,6 +15,7 @@ use crate::log::disk::{Disk, DiskError, DiskFile};
 use crate::log::ends::Writeback;
 use crate::log::error::LogError;
 use crate::log::layout::Slot;
+use crate::log::page_cache::{self, Slice};
 use crate::log::scanner::Tail;
 use crate::log::syncs::FinishedSync;
 
@@ -57,9 +58,23 @@ impl<D: Disk> LogStore<D> {
             if self.watermark.count_flush() {
                 self.write_watermark(false)?;
             }
+            let start = self.ends.flushed().end_position;
             self.begin_sync_of_active()?;
+            let header = self.segments.active().segment.header();
+            if !self.files.is_memory() && !header.recycled {
+                self.cached.note_flush(header.seq, start..self.ends.flushed().end_position);
+            }
         }
         Ok(())
+    }
+
+    /// Drops the older bytes of large flushes from the page cache.
+    pub fn shrink_cache(&mut self) {
+        while let Some(Slice { seq, position }) = self.cached.take_old() {
+            if let Some(live) = self.segments.live().iter().rfind(|live| live.segment.seq() == seq) {
+                live.segment.file().drop_from_cache(position, page_cache::SLICE_BYTES);
+            }
+        }
     }
 
     /// Writes the next watermark slot of the active segment, for all flushed entries. `clean` records that the log is closed, so the next
