@@ -21,9 +21,9 @@ pub const PRODUCER_NAME_BYTES_MAX: usize = 255;
 pub const ATTRIBUTES_BYTES_MAX: usize = 32 << 10;
 /// Largest encoded event: body, topic, attributes, fixed part and padding.
 pub const EVENT_BYTES_MAX: usize = EVENT_BODY_BYTES_MAX + ATTRIBUTES_BYTES_MAX + 1024;
-/// Most events that the leader collects into one batch (Raft entry), and most producers of an entry.
+/// A batch with this many events waits for no more. It is also the most producers of an entry, and before cluster version 10 the most events.
 pub const BATCH_EVENTS_MAX: usize = 64;
-/// Most writes of a transaction, and most outputs of a consumer for one event. They stay in one entry.
+/// Most events of an entry. So it is the most writes of a transaction, and the most outputs of a consumer for one event.
 pub const WRITES_MAX: usize = 1024;
 /// Largest encoded entry, including header and trailer. It leaves space for 64 producers with long names.
 pub const ENTRY_BYTES_MAX: usize = EVENT_BYTES_MAX + (64 << 10);

@@ -141,8 +141,11 @@ fn single_brackets_around_nodes_are_named() {
 
 /// Lines that are added to a valid file, and the start of the error.
 const INVALID_VALUES: &[(&str, &str)] = &[
-    ("[batch]\nevents_max = 0", "t.toml:13: batch.events_max: 0 is out of range; choose from 1 to 64"),
-    ("[batch]\nevents_max = 65", "t.toml:13: batch.events_max: 65 is out of range; choose from 1 to 64"),
+    ("[batch]\nevents_max = 0", "t.toml:13: batch.events_max: 0 is out of range; choose from 1 to 1024"),
+    (
+        "[batch]\nevents_max = 1025",
+        "t.toml:13: batch.events_max: 1025 is out of range; choose from 1 to 1024",
+    ),
     (
         "[batch]\nevents_max = 1.5",
         "t.toml:13: batch.events_max: expected a whole number without quotes, found a number with a decimal point",

@@ -1,7 +1,7 @@
 //! Collects events for the leader's next batch.
 //!
-//! One entry for each event would pay for a header, checksums and replication each time. So up to 64 events share an entry. They
-//! arrive already encoded, and are copied straight into the buffer that becomes the entry. This file changes only the open batch;
+//! One entry for each event would pay for a header, checksums and replication each time. So events share an entry: a batch waits for
+//! up to 64, and takes up to 1,024 that are waiting already. They arrive already encoded, and are copied straight into the buffer that becomes the entry. This file changes only the open batch;
 //! the batcher appends the sealed entry.
 //!
 //! To *seal* a batch is to add the header, the checksums and the trailer. A *slot* is a producer's index in the batch's list of producers.
@@ -65,9 +65,9 @@ impl BatchAccumulator {
     /// An empty batch.
     ///
     /// # Panics
-    /// If `events_max` isn't 1 to 64, or `bytes_max` is above `ENTRY_BYTES_MAX`.
+    /// If `events_max` isn't 1 to 1,024, or `bytes_max` is above `ENTRY_BYTES_MAX`.
     pub fn new(limits: BatchLimits) -> Self {
-        assert!((1..=BATCH_EVENTS_MAX).contains(&limits.events_max), "a batch has 1 to 64 events");
+        assert!((1..=WRITES_MAX).contains(&limits.events_max), "a batch must fit into an entry");
         assert!(limits.bytes_max <= ENTRY_BYTES_MAX, "a batch must fit into an entry");
         Self {
             limits,
@@ -79,6 +79,11 @@ impl BatchAccumulator {
             first_push_ns: 0,
             capacity_hint: 4096,
         }
+    }
+
+    pub fn set_events_max(&mut self, events_max: usize) {
+        assert!((1..=WRITES_MAX).contains(&events_max), "a batch must fit into an entry");
+        self.limits.events_max = events_max;
     }
 
     pub const fn is_empty(&self) -> bool {
@@ -109,6 +114,7 @@ impl BatchAccumulator {
         }
         let producer = new_producer_name_len.map_or(0, producer_bytes);
         self.event_count < self.limits.events_max
+            && (new_producer_name_len.is_none() || self.has_free_slot())
             && self.entry_bytes() + encoded_len + producer <= self.limits.bytes_max
     }
 
@@ -171,6 +177,7 @@ impl BatchAccumulator {
         let bytes_max = if self.is_empty() { ENTRY_BYTES_MAX } else { self.limits.bytes_max };
         let producer_bytes = if known.is_some() { 0 } else { producer_bytes(producer.name.len()) };
         if self.event_count + count > events_max
+            || (known.is_none() && !self.has_free_slot())
             || used_bytes + producer_bytes + encoded_events.len() > bytes_max
         {
             return Err(EntryError::BatchFull);
@@ -218,11 +225,13 @@ impl BatchAccumulator {
         }
     }
 
-    /// Whether to seal the batch now: it is full, no earlier entry is `in_flight`, or the first event has waited for `delay_max_ns`.
+    /// Whether to seal the batch now: it has enough events, no earlier entry is `in_flight`, or the first event has waited for `delay_max_ns`.
     pub fn is_due(&self, now_ns: u64, in_flight: bool) -> bool {
         match self.deadline_ns() {
             None => false,
-            Some(deadline_ns) => self.is_full() || !in_flight || now_ns >= deadline_ns,
+            Some(deadline_ns) => {
+                self.event_count >= BATCH_EVENTS_MAX || self.is_full() || !in_flight || now_ns >= deadline_ns
+            }
         }
     }
 
@@ -276,6 +285,10 @@ impl BatchAccumulator {
         let least = EVENTS_AT + event_bytes + producer_bytes(PRODUCER_NAME_BYTES_MAX) + TRAILER_BYTES;
         self.buffer.reserve_exact(least.max(self.capacity_hint));
         self.buffer.resize(EVENTS_AT, 0);
+    }
+
+    const fn has_free_slot(&self) -> bool {
+        self.slots.len() < BATCH_EVENTS_MAX
     }
 
     fn slot_of(&self, id: ProducerId, epoch: Epoch) -> Option<usize> {

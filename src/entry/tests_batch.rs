@@ -59,18 +59,28 @@ fn batch_in_flight_delays_the_next() {
 }
 
 #[test]
-fn full_batch_is_always_due() {
+fn due_batch_takes_waiting_events() {
     let mut batch = BatchAccumulator::new(BatchLimits::default());
-    for sequence in 1..=64 {
-        assert!(!batch.is_due(0, true), "before event {sequence}");
+    for sequence in 1..=1024 {
+        assert_eq!(batch.is_due(0, true), sequence > 64, "before event {sequence}");
         batch.push(0, producer(1, "p"), &encoded(&event(sequence))).unwrap();
     }
     assert!(batch.is_full() && batch.is_due(0, true));
     assert!(!batch.fits(40, None));
-    assert_eq!(batch.push(0, producer(1, "p"), &encoded(&event(65))), Err(EntryError::BatchFull));
-    assert_eq!(batch.event_count(), 64);
-    assert_eq!(batch.seal(&context()).header().event_count, 64);
+    assert_eq!(batch.push(0, producer(1, "p"), &encoded(&event(1025))), Err(EntryError::BatchFull));
+    assert_eq!(batch.seal(&context()).header().event_count, 1024);
     assert!(batch.is_empty() && !batch.has_producer(ProducerId(1), Epoch(1)));
+}
+
+#[test]
+fn batch_has_at_most_64_producers() {
+    let mut batch = BatchAccumulator::new(BatchLimits::default());
+    let first = encoded(&event(1));
+    (1..=64).for_each(|id| batch.push(0, producer(id, "p"), &first).unwrap());
+    assert_eq!(batch.push(0, producer(65, "p"), &first), Err(EntryError::BatchFull));
+    assert_eq!(batch.push_together(0, producer(65, "p"), &first, 1), Err(EntryError::BatchFull));
+    batch.push(0, producer(1, "p"), &encoded(&event(2))).unwrap();
+    assert_eq!(batch.seal(&context()).events().unwrap().producers().len(), 64);
 }
 
 #[test]

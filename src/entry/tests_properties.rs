@@ -288,7 +288,7 @@ fn largest_batch_fits_into_an_entry() {
         assert!(batch.fits_from(&producer, bytes.len()), "event {at}");
         batch.push(0, producer, &bytes).unwrap();
     }
-    assert!(batch.is_full());
+    assert!(!batch.fits(40, Some(1)), "no further producer fits");
     let entry = Entry::decode(batch.seal(&context()).bytes()).unwrap();
     let events = entry.events().unwrap();
     assert_eq!(events.producers().len(), 64);

@@ -1,6 +1,7 @@
 //! Commands and programs with real nodes. These tests mostly wait, so they share one program, which runs several at a time.
 
 mod applications;
+mod batches;
 #[path = "../certificates/mod.rs"]
 mod certificates;
 mod cli;

@@ -20,8 +20,8 @@ pub use self::types::{Durability, IdleStrategy, LogFormat, NodeAddresses, Thread
 use super::clock::{NS_PER_MS, NS_PER_S};
 use super::ids::NodeId;
 use super::limits::{
-    BATCH_EVENTS_MAX, CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX, ENTRY_BYTES_MAX, NODE_ID_MAX,
-    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARED_RING_BYTES,
+    CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX, ENTRY_BYTES_MAX, NODE_ID_MAX, SEGMENT_BYTES_MAX,
+    SEGMENT_BYTES_MIN, SHARED_RING_BYTES, WRITES_MAX,
 };
 
 const HOUR_NS: u64 = 3_600 * NS_PER_S;
@@ -63,8 +63,8 @@ settings! {
 
     #[derive(Copy)]
     [batch] BatchLimits, "events are replicated in batches" {
-        "events_max" events_max: usize = BATCH_EVENTS_MAX, Integer(1..=BATCH_EVENTS_MAX as u64),
-            "a batch is complete with this many events,";
+        "events_max" events_max: usize = WRITES_MAX, Integer(1..=WRITES_MAX as u64),
+            "a batch ends at the latest with this many events,";
         // A single larger event still gets a batch of its own.
         "bytes_max" bytes_max: usize = 1 << 20, Size(1 << 10..=ENTRY_BYTES_MAX as u64), "with this size,";
         "delay_max" delay_max_ns: u64 = NS_PER_MS, Duration(0..=NS_PER_S), "or after this time";

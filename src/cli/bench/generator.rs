@@ -19,7 +19,7 @@ use crate::metrics::LatencyRecorder;
 use crate::{Error, Publisher};
 
 /// Events to send before the next poll for acknowledgements.
-const BURST: usize = 256;
+const BURST: usize = 1024;
 /// The missed events of a connection get about this many different latencies at most.
 const MISSED_VALUES_MAX: u64 = 100_000;
 /// The longest poll. Signals end it early.

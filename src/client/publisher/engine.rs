@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::core::Core;
 use super::event::Event;
-use super::outbox::{FRAME_BYTES, FRAME_EVENTS, Outbox, forget_offsets};
+use super::outbox::{FRAME_BYTES, Outbox, forget_offsets};
 use super::waiters::Waiters;
 use super::worker::{LINGER, LastWork, State, Worker};
 use crate::base::clock::NS_PER_MS;
@@ -150,7 +150,7 @@ impl Engine {
     fn send_if_worthwhile(&mut self) -> bool {
         let events = self.outbox().unsent_events();
         let bytes = self.outbox().unsent_bytes();
-        let is_full = events >= FRAME_EVENTS || bytes >= FRAME_BYTES;
+        let is_full = events >= self.outbox().frame_events() || bytes >= FRAME_BYTES;
         if is_full || self.has_no_delay || self.outbox().awaiting_ack() == 0 {
             self.queue.step();
         }

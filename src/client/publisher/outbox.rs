@@ -22,8 +22,8 @@ use crate::client::links::Credit;
 use crate::entry::{EntryError, EventParts, EventView, checked_events, encode_event};
 use crate::protocol::client::{self, AckKind};
 
-/// Most events in one publish frame, like in a batch of the leader.
-pub(super) const FRAME_EVENTS: usize = 64;
+/// A publisher that has this many unsent events writes them, unless it has many more in flight.
+const FRAME_EVENTS_MIN: usize = 64;
 /// Most event bytes in one publish frame, or one event that is larger.
 pub(super) const FRAME_BYTES: usize = 256 << 10;
 /// From this size on, a chunk gets no more events. Most events then fit into a capacity of 1 MiB.
@@ -188,6 +188,11 @@ impl Outbox {
         Ok(sequence)
     }
 
+    /// The unsent events that are worth a system call. With many events in flight, the next ones would only wait in the node.
+    pub(super) fn frame_events(&self) -> usize {
+        (self.awaiting_events / 4).clamp(FRAME_EVENTS_MIN, client::PUBLISH_EVENTS_MAX)
+    }
+
     /// The next frame to send. `None`: all events are sent, or there is no credit. One event can always be sent if none is in
     /// flight.
     pub(super) fn take_frame(&mut self, credit: &Credit) -> Option<Frame> {
@@ -201,7 +206,7 @@ impl Outbox {
         let bytes_max = FRAME_BYTES.min(self.chunks[chunk].len() - start);
         let mut count = 0;
         let mut bytes = 0;
-        for slot in self.slots.range(self.cursor..).take(FRAME_EVENTS) {
+        for slot in self.slots.range(self.cursor..).take(client::PUBLISH_EVENTS_MAX) {
             let more = bytes + slot.bytes as usize;
             let is_only_event = self.awaiting_events + count == 0;
             let has_credit =

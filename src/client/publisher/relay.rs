@@ -4,7 +4,7 @@
 //! `send` would send the first event of a batch alone. So `add` only buffers the events in the publisher, until a frame is full.
 //! `expiring_publisher` opens the producer in the cluster, which fences an earlier publisher with that name.
 
-use super::outbox::{FRAME_BYTES, FRAME_EVENTS};
+use super::outbox::FRAME_BYTES;
 use super::{Event, Publisher};
 use crate::client::cluster::Cluster;
 use crate::client::due_time::Timing;
@@ -55,7 +55,8 @@ impl Publisher {
     pub(crate) fn add(&mut self, event: Event<'_>) -> Result<u64, Error> {
         let mut engine = self.handle.lock()?;
         let outbox = engine.outbox();
-        let fills_frame = outbox.unsent_events() + 1 >= FRAME_EVENTS || outbox.unsent_bytes() >= FRAME_BYTES;
+        let fills_frame =
+            outbox.unsent_events() + 1 >= outbox.frame_events() || outbox.unsent_bytes() >= FRAME_BYTES;
         // `send` reads the clock, which is worthwhile only once for each frame.
         if fills_frame || engine.is_window_full() {
             return Ok(engine.send(&event, Timing::Now, self.acks.len())?.0);

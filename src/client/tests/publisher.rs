@@ -51,7 +51,7 @@ fn pipelined_events_keep_their_order() {
     assert!(acks.iter().all(|ack| !ack.is_duplicate));
     assert_log(&cluster, 5000);
     let state = cluster.state();
-    assert!(state.frames.iter().all(|frame| frame.len() <= 64));
+    assert!(state.frames.iter().all(|frame| frame.len() <= 1024));
     assert!(state.frames.len() < 1000, "too many frames: {}", state.frames.len());
 }
 

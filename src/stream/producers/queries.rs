@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use super::Producers;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use crate::base::limits::{BATCH_EVENTS_MAX, WRITES_MAX};
 use crate::base::service::ServiceKind;
 use crate::entry::{Binding, SumMark};
 use crate::stream::ids::IdUsage;
@@ -251,6 +252,11 @@ impl Producers {
     /// Log files that begin at this offset or later have no bytes of the erasure that ends at `before`.
     pub fn find_erased_end(&self, before: Offset) -> Offset {
         self.table.late_parts.find_end(before)
+    }
+
+    /// The most events that the next entry can have.
+    pub fn entry_events_max(&self) -> usize {
+        if self.tail().has_sums { WRITES_MAX } else { BATCH_EVENTS_MAX }
     }
 
     /// Whether the next entry can say that a consumer is in an outage.

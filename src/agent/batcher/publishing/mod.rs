@@ -49,7 +49,9 @@ use crate::archive::KeepFilter;
 use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::EVENT_BYTES_MAX;
-use crate::entry::{BatchAccumulator, BatchLimits, Entry, EventView, ProducerRef, SealContext, parse_event};
+use crate::entry::{
+    BatchAccumulator, BatchLimits, Entry, EntryKind, EventView, ProducerRef, SealContext, parse_event,
+};
 use crate::protocol::client::{AckKind, AckRun, ChangeOutcome, PublishErrorCode, ServerMessage};
 use crate::stream::{Admit, HashedId, Opened, Producers};
 
@@ -498,6 +500,13 @@ impl<C: Clock> Publishing<C> {
         if let Err(error) = self.producers.note_appended(&entry.view()) {
             cx.control.fail(Fatal::Unknown(format!("cannot use the entry at {}: {error}", entry.id())));
         }
+        if entry.header().kind == EntryKind::Configuration {
+            self.limit_batch(cx);
+        }
+    }
+
+    fn limit_batch(&mut self, cx: &Context) {
+        self.batch.events.set_events_max(cx.settings.batch.events_max.min(self.producers.entry_events_max()));
     }
 
     /// Drops the overlay, because a truncation has removed uncommitted entries.
@@ -518,6 +527,7 @@ impl<C: Clock> Publishing<C> {
             self.note_appended(entry, cx);
             index = index.next();
         }
+        self.limit_batch(cx);
         // This leader's log ends before its installed checkpoint, so it lacks committed entries.
         if last < state {
             self.stop_for_lost_checkpoint(cx);

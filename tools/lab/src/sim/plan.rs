@@ -19,6 +19,7 @@ use tercet::archive::{ArchiveLimits, ErasureLimits};
 use tercet::base::checksum::hash64;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::NodeId;
+use tercet::base::limits::WRITES_MAX;
 use tercet::base::prng::Prng;
 use tercet::base::settings::ElectionSettings;
 use tercet::entry::{BatchLimits, Durability, PARTITIONS};
@@ -320,7 +321,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
         durability: Durability::Disk,
         segment_bytes: [64 << 10, 128 << 10, 512 << 10][prng.below(3) as usize],
         batch: BatchLimits {
-            events_max: prng.between(1, 64) as usize,
+            events_max: Some(prng.between(1, 64) as usize).filter(|max| *max <= 48).unwrap_or(WRITES_MAX),
             bytes_max: 24 << 10,
             delay_max_ns: NS_PER_MS,
         },

@@ -131,7 +131,7 @@ fn pitfall_63_unrepairable_entry_stops_all_nodes() {
     for node in &mut cluster.nodes {
         assert_eq!(node.stop(), Some(0));
         let locations = locations(&node.data_dir);
-        let location = locations[100].clone();
+        let location = locations[10].clone();
         location.damage();
         damaged.push(location);
     }
