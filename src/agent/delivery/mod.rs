@@ -212,7 +212,7 @@ impl<N: Net> Delivery<N> {
             work += 1;
             match notice {
                 DeliveryNotice::Committed(entry) => self.source.window.push(entry),
-                DeliveryNotice::MayBeCopy => {
+                DeliveryNotice::CloseClients => {
                     for subscriber in self.clients.take_all_but_control() {
                         self.close(subscriber);
                     }

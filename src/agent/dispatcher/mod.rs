@@ -279,7 +279,7 @@ impl<N: Net> Dispatcher<N> {
                     self.restart_workers();
                 }
             }
-            BatcherReply::MayBeCopy => {
+            BatcherReply::CloseClients => {
                 for client in self.clients.take_all_but_control() {
                     self.close(client);
                 }

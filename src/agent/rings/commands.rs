@@ -373,8 +373,8 @@ pub enum BatcherReply {
     Leadership { term: Term, leader: Option<NodeId> },
     /// This many bytes of publish frames return to the dispatcher's budget.
     Taken { bytes: usize },
-    /// This node may run on a copy, so it closes the connections of publishers and subscribers.
-    MayBeCopy,
+    /// This node may run on a copy, or was removed, so it closes the connections of publishers and subscribers.
+    CloseClients,
 }
 
 impl BatcherReply {

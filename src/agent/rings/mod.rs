@@ -60,8 +60,8 @@ pub enum DeliveryNotice {
     Committed(Entry),
     /// A new term or leader.
     Leadership { term: Term, leader: Option<NodeId> },
-    /// This node may run on a copy, so it closes the connections of publishers and subscribers.
-    MayBeCopy,
+    /// This node may run on a copy, or was removed, so it closes the connections of publishers and subscribers.
+    CloseClients,
 }
 
 /// One agent's ends of two opposite rings. The agent sends `S` and receives `R`.

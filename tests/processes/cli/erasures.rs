@@ -157,6 +157,22 @@ fn node_that_is_down_gives_exit_code_3() {
 }
 
 #[test]
+fn removed_node_stops_serving_when_it_returns() {
+    let mut cluster = TestCluster::start(3);
+    spread_mark(&cluster);
+    cluster.wait_in_sync();
+    assert_eq!(cluster.nodes[2].stop(), Some(0));
+    tercet(&cluster, "member remove --node 3").expect_code(0);
+    erase_mark(&cluster);
+    cluster.nodes[2].launch();
+    wait_for("a refusal", || {
+        cluster.nodes[2].stderr().contains("was removed from the cluster").then_some(())
+    });
+    let read = run(&["subscribe", "--until-end", "--timeout", "1s", "--servers", &cluster.server(2)]);
+    assert!(!read.expect_code(3).text().contains(MARK));
+}
+
+#[test]
 fn late_dead_letter_is_blank() {
     let cluster = TestCluster::start(1);
     publish_orders(&cluster, &["ada"]);

@@ -73,6 +73,8 @@ pub struct Members {
     doubted_by: BTreeMap<NodeId, u64>,
     /// A peer doubts this node, or refuses it as a copy. A copy would let clients wait for ever, or keep their events from the cluster.
     may_be_copy: bool,
+    /// Half of the voters refuse this node. If it was removed or replaced while it was down, it would serve events that are erased since.
+    is_excluded: bool,
     /// The index of the newest erasure in the log at the start, or zero.
     erasure_at_start: LogIndex,
     /// When this node next closes the connections of its clients.
@@ -109,6 +111,7 @@ impl Members {
             copy: None,
             doubted_by: BTreeMap::new(),
             may_be_copy: false,
+            is_excluded: false,
             next_close_ns: 0,
             other_cluster: BTreeSet::new(),
             next_report_ns: None,
@@ -203,14 +206,16 @@ impl Members {
         if may_be_copy || self.may_be_copy {
             cx.counters.is_copy.set(is_copy.into());
         }
-        self.is_conductor_outdated |= may_be_copy != self.may_be_copy;
+        let is_excluded = 2 * self.refused_by.len() >= self.configurations.newest().voters.len();
+        self.is_conductor_outdated |= may_be_copy != self.may_be_copy || is_excluded != self.is_excluded;
         self.may_be_copy = may_be_copy;
+        self.is_excluded = is_excluded;
         // The dispatcher and delivery close their clients' connections. The notice repeats each second, because a ring can be full, and the
         // conductor can still have accepted a client.
-        if self.refuses_requests(&cx.raft) && cx.now_ns >= self.next_close_ns {
+        if (is_excluded || self.refuses_requests(&cx.raft)) && cx.now_ns >= self.next_close_ns {
             self.next_close_ns = cx.now_ns + NS_PER_S;
-            cx.reply(BatcherReply::MayBeCopy);
-            let _ = cx.rings.to_delivery.push(DeliveryNotice::MayBeCopy);
+            cx.reply(BatcherReply::CloseClients);
+            let _ = cx.rings.to_delivery.push(DeliveryNotice::CloseClients);
         }
     }
 
@@ -380,7 +385,8 @@ impl Members {
             let id_for_clients = configurations.id_for_clients(cx.settings.cluster_id);
             cx.counters.cluster_id_low.set(id_for_clients.map_or(0, |id| id.0 as u64));
             // Without the id, the conductor refuses new publishers and subscribers, which a possible copy must not serve.
-            let id_for_clients = id_for_clients.filter(|_| !self.may_be_copy && !self.may_lack_erasure());
+            let id_for_clients =
+                id_for_clients.filter(|_| !self.may_be_copy && !self.is_excluded && !self.may_lack_erasure());
             let notice = ConductorNotice::Configuration { index, configuration, committed, id_for_clients };
             let sent = cx.rings.to_conductor.push(notice);
             self.is_conductor_outdated = sent.is_err();

@@ -427,7 +427,7 @@ impl Bench {
         let ring = &mut self.delivery.from_batcher;
         let notices = std::iter::from_fn(|| ring.pop()).filter_map(|notice| match notice {
             DeliveryNotice::Committed(entry) => Some(entry),
-            DeliveryNotice::Leadership { .. } | DeliveryNotice::MayBeCopy => None,
+            DeliveryNotice::Leadership { .. } | DeliveryNotice::CloseClients => None,
         });
         notices.collect()
     }
