@@ -4,11 +4,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use super::archive::is_erased;
 use super::{End, Invariant};
 use crate::sim::workload::{SERVICE, ServiceKind, plan_counter};
 use tercet::agent::service::{AppliedOutputs, Input, Machine};
 use tercet::base::ids::{LogIndex, Sequence};
-use tercet::entry::{Entry, EventView, LogStart, StatePart, checked_events};
+use tercet::entry::{
+    BLANK_LETTER_ATTRIBUTE, Entry, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE, LogStart, StatePart,
+    checked_events,
+};
 
 pub(super) struct Service;
 
@@ -44,6 +48,7 @@ struct Reference<'a> {
     /// The next output and the bytes of the state, before each entry at which a save has begun.
     states: BTreeMap<LogIndex, Option<(Sequence, Vec<u8>)>>,
     needed: LogIndex,
+    erasures: Vec<Erasure>,
 }
 
 impl<'a> Reference<'a> {
@@ -56,6 +61,7 @@ impl<'a> Reference<'a> {
             next_output: Sequence(1),
             states: parts.map(|(part, _)| (part.next_index, None)).collect(),
             needed: start.index,
+            erasures: Vec::new(),
         }
     }
 
@@ -74,6 +80,9 @@ impl<'a> Reference<'a> {
         {
             self.check_state(&last, entry.index())?;
             self.needed = self.needed.max(last.next_index);
+        }
+        if let Ok(configuration) = entry.configuration() {
+            self.erasures.extend(&configuration.archive.erasures);
         }
         let Ok(events) = entry.events() else { return Ok(()) };
         for (offset, event) in &events {
@@ -99,8 +108,17 @@ impl<'a> Reference<'a> {
         let encoded = stored.encoded;
         match checked_events(&bytes).next() {
             Some(expected) if *stored == (EventView { producer_slot, encoded, ..expected }) => Ok(()),
+            Some(expected) if self.is_blank_letter_for(stored, &expected) => Ok(()),
             _ => Err(format!("output {} is not that of a single service", stored.sequence)),
         }
+    }
+
+    /// The leader stores a blank letter if the event was erased before its letter arrived.
+    fn is_blank_letter_for(&self, stored: &EventView<'_>, letter: &EventView<'_>) -> bool {
+        let original = letter.attributes.find_offset(LETTER_OFFSET_ATTRIBUTE);
+        stored.attributes.get(BLANK_LETTER_ATTRIBUTE).is_some()
+            && (stored.topic, stored.sequence) == (letter.topic, letter.sequence)
+            && original.is_some_and(|original| is_erased(&self.erasures, letter, original))
     }
 
     fn check_state(&self, last: &StatePart, index: LogIndex) -> Result<(), String> {

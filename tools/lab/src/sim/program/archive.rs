@@ -51,7 +51,7 @@ pub fn change_rules(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
 }
 
 /// Soon reaches the limit of the records, because it keeps the erased topic for ever.
-pub fn erase_often(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
+pub fn erase_often(machine: &Machine, cluster: &Cluster, nodes: u16) -> Result<(), Error> {
     cluster.change_archive(ArchiveChange::Keep {
         pattern: ERASED_TOPIC,
         age_ns: FOREVER_NS,
@@ -60,7 +60,7 @@ pub fn erase_often(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     while machine.check().is_ok() && !machine.record.borrow().is_stopping {
         let offset = choose_offset(machine, cluster.archive_state()?.log_start.plus(50));
         erase(cluster, if machine.chance(100_000) { Erased::All } else { Erased::Offset(offset) })?;
-        super::erase::check_hidden(machine, cluster, ERASED_TOPIC, offset)?;
+        super::erase::check_hidden(machine, cluster, nodes, ERASED_TOPIC, offset)?;
         machine.sleep(machine.between(0, 200) * NS_PER_MS);
     }
     Ok(())

@@ -29,10 +29,20 @@ pub fn wait_until_applied(machine: &Machine, cluster: &Cluster, target: Target<'
 }
 
 /// Reads an event whose erasure was just stored.
-pub fn check_hidden(machine: &Machine, cluster: &Cluster, topic: &str, offset: Offset) -> Result<(), Error> {
+pub fn check_hidden(
+    machine: &Machine,
+    cluster: &Cluster,
+    nodes: u16,
+    topic: &str,
+    offset: Offset,
+) -> Result<(), Error> {
     let target = Target { topic, erased: Erased::Offset(offset) };
     let erasure = target.find_erasure(&cluster.archive_state()?);
     if erasure.is_none() || !wait_until_applied(machine, cluster, target)? {
+        return Ok(());
+    }
+    // A node that was removed while it was cut off can't know that, and still serves its log.
+    if cluster.archive_state()?.members.len() < usize::from(nodes) {
         return Ok(());
     }
     let mut is_read = false;

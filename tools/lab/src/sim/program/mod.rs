@@ -348,7 +348,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::Reminder => (time::remind(machine, &cluster), 600),
             Kind::Lock => (time::take_turns(machine, &cluster), 100),
             Kind::Keeper => (archive::change_rules(machine, &cluster), 100),
-            Kind::Eraser => (archive::erase_often(machine, &cluster), 100),
+            Kind::Eraser => (archive::erase_often(machine, &cluster, nodes), 100),
             Kind::Historian => (archive::read_history(machine, &cluster), 200),
             Kind::RowEraser => (history::erase_row(machine, &cluster), 100),
             Kind::SnapshotEraser => (erase::erase_during_snapshots(machine, &cluster), 100),
