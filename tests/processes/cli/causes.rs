@@ -163,14 +163,15 @@ fn files_are_checked_with_a_shared_lock() {
 }
 
 #[test]
-fn reader_of_a_removed_node_warns() {
-    let cluster = TestCluster::start(3);
+fn reader_without_a_leader_warns() {
+    let mut cluster = TestCluster::start(3);
     cluster.publish("first\n");
     let output = cluster.path("output");
     let script = format!("exec \"$@\" subscribe --servers {} >{} 2>&1", cluster.server(2), output.display());
     let _reader = spawn_program(std::process::Command::new("sh").args(["-c", &script, "sh"]).args(TERCET));
     let wait_text = |text| wait_for(text, || fs::read_to_string(&output).ok()?.find(text));
     wait_text("first");
-    run(&["member", "remove", "--node", "3", "--servers", &cluster.servers()]).expect_code(0);
+    cluster.nodes[0].kill();
+    cluster.nodes[1].kill();
     wait_text("its nodes have known no leader for 10 s");
 }

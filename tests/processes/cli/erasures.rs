@@ -9,7 +9,7 @@ use tercet::backup::read_options;
 use tercet::config::Settings;
 use tercet::log::{RealDisk, read_entries};
 use tercet::protocol::archive::ArchiveChange;
-use tercet::{Due, Event, Reject, StartAt};
+use tercet::{Cluster, Due, Event, Reject, StartAt};
 
 use super::archive::{client, has_text, keep_briefly, publish_orders, tercet};
 use super::archive_backups::back_up;
@@ -168,8 +168,11 @@ fn removed_node_stops_serving_when_it_returns() {
     wait_for("a refusal", || {
         cluster.nodes[2].stderr().contains("was removed from the cluster").then_some(())
     });
-    let read = run(&["subscribe", "--until-end", "--timeout", "1s", "--servers", &cluster.server(2)]);
-    assert!(!read.expect_code(3).text().contains(MARK));
+    let removed = Cluster::new(&cluster.server(2)).expect("an address").with_timeout(Duration::from_secs(1));
+    let read =
+        removed.subscribe_to(StartAt::Earliest, &["orders"]).and_then(|mut it| it.next(LIMIT).map(drop));
+    let error = read.expect_err("a refusal").to_string();
+    assert!(error.contains("does not serve clients"), "{error}");
 }
 
 #[test]

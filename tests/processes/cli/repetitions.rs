@@ -96,7 +96,7 @@ fn complete_repetition_outlasts_failovers_restarts_and_trims() {
     cluster.kill_and_restart();
 
     let client = client(&cluster);
-    assert_eq!(explain(run(&client, 1..=101, 50)), (1..=100, 101, false));
+    assert_eq!(explain(run(&client, 1..=101, 1)), (1..=100, 101, false));
     assert_eq!(explain(run(&client, 1..=60, 0)), (1..=60, 101, true));
     run(&client, 1..=101, 0).expect("the same events, and a new one");
     assert_eq!(client.last_offset(), Ok(Some(136)));
@@ -110,6 +110,6 @@ fn complete_repetition_needs_no_permission_to_read() {
     run(&client, 1..=100, 0).expect("a leader");
     run(&client, 1..=200, 0).expect("the same events");
     run(&client, 101..=200, 0).expect("the events of the last run");
-    assert_eq!(explain(run(&client, 1..=200, 150)), (101..=200, 201, false));
+    assert_eq!(explain(run(&client, 1..=200, 101)), (101..=200, 201, false));
     assert_eq!(explain(run(&client, 7..=9, 0)), (7..=9, 201, true));
 }

@@ -181,13 +181,14 @@ fn layout_table(layout: &Layout) -> String {
 }
 
 fn limits_table() -> String {
-    let [body, attributes, attribute_bytes, topic, name, event, batch, entry, nodes] = [
+    let [body, attributes, attribute_bytes, topic, name, event, events, batch, entry, nodes] = [
         limits::EVENT_BODY_BYTES_MAX,
         limits::ATTRIBUTES_COUNT_MAX,
         limits::ATTRIBUTES_BYTES_MAX,
         limits::TOPIC_BYTES_MAX,
         limits::PRODUCER_NAME_BYTES_MAX,
         limits::EVENT_BYTES_MAX,
+        limits::WRITES_MAX,
         limits::BATCH_EVENTS_MAX,
         limits::ENTRY_BYTES_MAX,
         limits::NODES_MAX,
@@ -202,7 +203,7 @@ fn limits_table() -> String {
 | topic | 1 to {topic} bytes; no control character, no whitespace, no `*` |
 | names (producer, cluster, attribute) | 1 to {name} bytes; no control character |
 | encoded event | {event} bytes |
-| events in an entry, producers in an entry | 1 to {batch} each |
+| events in an entry | {events}, of {batch} producers; before cluster version 10, {batch} |
 | entry, all parts | {entry} bytes |
 | nodes in a configuration | 1 to {nodes}, at least one of them a voter |
 | term, log time, producer window | 0 to 2^{bits} |
