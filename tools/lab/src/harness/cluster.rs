@@ -588,6 +588,10 @@ fn prepare(
     }
     settings.listen.shared_memory_bytes = plan.has_shared_memory.then_some(4 << 10);
     settings.security.tls_cert = plan.has_tls.then(|| certificate(dir, id));
+    // A released program is a single word. That of 0.5 refuses today's default.
+    if plan.program.len() == 1 {
+        settings.batch.events_max = tercet::base::limits::BATCH_EVENTS_MAX;
+    }
     let config = dir.join(format!("node-{id}.toml"));
     fs::write(&config, settings.render())?;
     let node = Node {
