@@ -8,8 +8,8 @@
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -91,6 +91,12 @@ impl Settings {
     pub fn builder(cluster: &str, node_id: u16, data_dir: impl AsRef<Path>) -> SettingsBuilder {
         SettingsBuilder::new(cluster, node_id, data_dir.as_ref())
     }
+
+    /// Moves the calling thread off the cores on which this node spins. Returns its new cores, unless no thread is pinned.
+    pub(crate) fn leave_spinning_cores(&self) -> Option<rustix::thread::CpuSet> {
+        self.threads
+            .leave_spinning_cores(self.nodes.len().saturating_sub(1), self.security.tls_cert.is_some())
+    }
 }
 
 impl SettingsBuilder {
@@ -167,14 +173,22 @@ impl NodeBuilder {
         if formats && is_new(&settings.data_dir) {
             format(&settings)?;
         }
-        let (running, report) = RunningNode::start(disk, &settings, accepts_loss, service)?;
-        log_start_report(&settings, &report);
 
         let shared = Arc::new(Shared::default());
-        let monitor = running.monitor().clone();
+        let (report_start, started) = mpsc::channel();
+        let logging = tracing::dispatcher::get_default(Clone::clone);
+        // The node starts on its own thread, so the caller's thread keeps its cores, and the node's other threads don't inherit them.
         let supervisor = {
             let shared = Arc::clone(&shared);
             std::thread::Builder::new().name("supervisor".to_owned()).spawn(move || {
+                settings.leave_spinning_cores();
+                let running = tracing::dispatcher::with_default(&logging, || {
+                    let (running, report) = RunningNode::start(disk, &settings, accepts_loss, service)?;
+                    log_start_report(&settings, &report);
+                    Ok::<_, NodeError>(running)
+                })?;
+                // The caller waits for this message, so the channel is open.
+                let _ = report_start.send(running.monitor().clone());
                 let outcome = supervise(running, &settings, &shared);
                 shared.is_ready.store(false, Ordering::SeqCst);
                 outcome
@@ -182,8 +196,18 @@ impl NodeBuilder {
         };
         let supervisor = supervisor
             .map_err(|error| NodeError { text: format!("cannot start a thread: {error}"), exit_code: 2 })?;
-        Ok(Node { shared, monitor, supervisor: Some(supervisor) })
+        match started.recv() {
+            Ok(monitor) => Ok(Node { shared, monitor, supervisor: Some(supervisor) }),
+            Err(_) => {
+                Err(join(supervisor).expect_err("a supervisor ends before its report only after an error"))
+            }
+        }
     }
+}
+
+fn join(supervisor: JoinHandle<Result<(), NodeError>>) -> Result<(), NodeError> {
+    let panicked = || NodeError { text: "the node has panicked".to_owned(), exit_code: 4 };
+    supervisor.join().unwrap_or_else(|_| Err(panicked()))
 }
 
 fn is_new(data_dir: &Path) -> bool {
@@ -285,8 +309,7 @@ impl Node {
         let Some(supervisor) = self.supervisor.take() else { return Ok(()) };
         self.shared.is_stopping.store(true, Ordering::SeqCst);
         supervisor.thread().unpark();
-        let panicked = || NodeError { text: "the node has panicked".to_owned(), exit_code: 4 };
-        supervisor.join().unwrap_or_else(|_| Err(panicked()))
+        join(supervisor)
     }
 }
 

@@ -145,6 +145,19 @@ impl ThreadSettings {
             .for_each(|(_, core)| others.unset(core));
         if others.count() > 0 { others } else { allowed }
     }
+
+    /// Moves the calling thread off the cores on which a node with these peers spins, if it may use others. Threads that it starts later
+    /// inherit its cores. Returns them, unless no thread is pinned.
+    pub fn leave_spinning_cores(&self, peers: usize, is_secure: bool) -> Option<CpuSet> {
+        if self.cores.is_empty() {
+            return None;
+        }
+        let peers: Vec<NodeId> = (1..=peers as u16).map(NodeId).collect();
+        let others =
+            self.choose_other_cores(&self.plan_threads(&peers, is_secure), sched_getaffinity(None).ok()?);
+        // A thread that can't move only costs some latency.
+        sched_setaffinity(None, &others).ok().map(|()| others)
+    }
 }
 
 /// Logs the threads that are pinned or spin, if there are any.

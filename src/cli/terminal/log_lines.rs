@@ -9,6 +9,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::{Mutex, OnceLock, mpsc};
 use std::time::Duration;
 
+use rustix::thread::{CpuSet, sched_setaffinity};
 use serde_json::Value;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
@@ -36,6 +37,9 @@ const EXIT_WAIT: Duration = Duration::from_millis(500);
 static QUEUE: OnceLock<NonBlocking> = OnceLock::new();
 /// Dropping the guard waits until the queue is empty.
 static QUEUE_GUARD: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+
+/// The cores to which the queue's thread moves before its next line.
+static NEW_CORES: Mutex<Option<CpuSet>> = Mutex::new(None);
 
 type Leadership = Box<dyn Fn() -> Option<RaftStatus> + Send>;
 
@@ -70,6 +74,13 @@ pub fn stop_blocking_on_stderr() {
     });
 }
 
+/// Keeps the queue's thread on these cores.
+pub fn move_thread(cores: CpuSet) {
+    if let Ok(mut wanted) = NEW_CORES.lock() {
+        *wanted = Some(cores);
+    }
+}
+
 /// Writes the queue's lines, and says where some are missing.
 struct QueueOutput {
     reported_drops: usize,
@@ -77,6 +88,10 @@ struct QueueOutput {
 
 impl Write for QueueOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if let Some(cores) = NEW_CORES.lock().ok().and_then(|mut wanted| wanted.take()) {
+            // A thread that can't move only costs some latency.
+            let _ = sched_setaffinity(None, &cores);
+        }
         let drops = QUEUE.get().map_or(0, |queue| queue.error_counter().dropped_lines());
         if drops > self.reported_drops {
             let lines = counted((drops - self.reported_drops) as u64, "message", "messages");

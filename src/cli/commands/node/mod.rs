@@ -56,7 +56,9 @@ pub fn run<D: Disk + Clone + 'static>(
 
     let mut signals = node_signals()?;
     let mut service_manager = ServiceManager::from_environment();
-    let node = extend(Node::builder(settings)).accept_loss(options.accept_loss).start_on(disk.clone())?;
+    let node =
+        extend(Node::builder(settings.clone())).accept_loss(options.accept_loss).start_on(disk.clone())?;
+    settings.leave_spinning_cores().into_iter().for_each(log_lines::move_thread);
     let monitor = node.monitor().clone();
     log_lines::set_leadership(move || monitor.leadership());
 
