@@ -3,7 +3,6 @@
 //! A client must not take a broken answer for a complete answer. So a stream gets its end mark only from `finish`. A client that is
 //! still sending can lose its answer when the socket closes, so `close` first reads and discards the rest.
 
-use std::fmt::Write as _;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
@@ -19,6 +18,8 @@ use super::{Limits, Refusal};
 
 /// After the answer, the connection stays open until the client is silent for this long.
 const LINGER: Duration = Duration::from_secs(1);
+/// Enough for the headers of most answers.
+const HEADERS_BYTES: usize = 512;
 const CHUNK_BYTES: usize = 64 << 10;
 /// The size of a chunk with eight digits, and the end of that line.
 const CHUNK_HEAD: usize = 10;
@@ -39,6 +40,7 @@ pub struct Exchange {
     has_started: bool,
     /// The whole answer was written to the socket.
     is_answered: bool,
+    is_streamed: bool,
 }
 
 impl Exchange {
@@ -52,11 +54,12 @@ impl Exchange {
             request,
             stream,
             incoming,
-            headers: String::new(),
+            headers: String::with_capacity(HEADERS_BYTES),
             exposes_headers: false,
             is_last,
             has_started: false,
             is_answered: false,
+            is_streamed: false,
         }
     }
 
@@ -68,9 +71,9 @@ impl Exchange {
 
     /// Adds a header to the answer. The value must be one line.
     pub fn add_header(&mut self, name: &str, value: &str) {
-        let value = value.replace(['\r', '\n'], " ");
-        // Writing to a String cannot fail.
-        let _ = write!(self.headers, "{name}: {value}\r\n");
+        let has_line_end = value.bytes().fold(false, |has_any, byte| has_any | matches!(byte, b'\r' | b'\n'));
+        let value = if has_line_end { &value.replace(['\r', '\n'], " ") } else { value };
+        self.headers.extend([name, ": ", value, "\r\n"]);
     }
 
     /// Answers with `status`, such as `200 OK`, and a body of this type. For `HEAD` and 304, only its length is sent.
@@ -81,10 +84,9 @@ impl Exchange {
         if self.has_started {
             return Err(io::Error::other("the answer has begun already"));
         }
-        let mut answer = self.head(status, content_type, &format!("Content-Length: {}\r\n", body.len()));
-        if self.request.method != "HEAD" && !status.starts_with("304") {
-            answer.extend_from_slice(body);
-        }
+        let framing = format!("Content-Length: {}\r\n", body.len());
+        let has_body = self.request.method != "HEAD" && !status.starts_with("304");
+        let answer = self.encode(status, content_type, &framing, if has_body { body } else { &[] });
         (&*self.stream).write_all(&answer)?;
         self.is_answered = true;
         Ok(())
@@ -92,6 +94,7 @@ impl Exchange {
 
     /// Begins an answer whose length is unknown. The reader can take as long as it wants.
     pub fn start_stream(&mut self, content_type: &str) -> io::Result<Stream<'_>> {
+        self.is_streamed = true;
         self.stream.set_write_timeout(None)?;
         let is_chunked = self.request.is_http_1_1;
         if !is_chunked {
@@ -103,13 +106,14 @@ impl Exchange {
         // Otherwise, nginx holds the parts back.
         self.add_header("X-Accel-Buffering", "no");
         let framing = if is_chunked { "Transfer-Encoding: chunked\r\n" } else { "" };
-        let head = self.head("200 OK", content_type, framing);
+        let head = self.encode("200 OK", content_type, framing, &[]);
         (&*self.stream).write_all(&head)?;
         let buffer = vec![0; CHUNK_HEAD];
         Ok(Stream { exchange: self, buffer, is_chunked })
     }
 
-    fn head(&mut self, status: &str, content_type: &str, framing: &str) -> Vec<u8> {
+    /// The head of the answer, followed by `body`.
+    fn encode(&mut self, status: &str, content_type: &str, framing: &str, body: &[u8]) -> Vec<u8> {
         self.has_started = true;
         // The unread rest of a body would be taken for the next request.
         self.is_last |= !self.incoming.is_complete.load(Ordering::SeqCst);
@@ -120,9 +124,21 @@ impl Exchange {
                 Vec::from_iter(self.headers.lines().filter_map(|line| line.split(':').next())).join(", ");
             self.add_header("Access-Control-Expose-Headers", &names);
         }
-        let headers = &self.headers;
-        format!("HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\n{framing}{headers}{end}\r\n")
-            .into_bytes()
+        let head = [
+            "HTTP/1.1 ",
+            status,
+            "\r\nContent-Type: ",
+            content_type,
+            "\r\n",
+            framing,
+            &self.headers,
+            end,
+            "\r\n",
+        ];
+        let mut answer = Vec::with_capacity(head.iter().map(|part| part.len()).sum::<usize>() + body.len());
+        head.iter().for_each(|part| answer.extend_from_slice(part.as_bytes()));
+        answer.extend_from_slice(body);
+        answer
     }
 
     /// Whether the client has closed the connection.
@@ -130,6 +146,11 @@ impl Exchange {
     pub fn is_abandoned(&self) -> bool {
         let mut polled = [PollFd::new(&self.stream, PollFlags::RDHUP)];
         poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
+
+    /// Whether the answer has removed the socket's timeout for writes.
+    pub(super) const fn is_streamed(&self) -> bool {
+        self.is_streamed
     }
 
     /// Whether the client can send another request.

@@ -256,9 +256,8 @@ impl Port {
         let limits = &self.limits;
         let incoming = Arc::new(Incoming::new(Reader::new(Arc::clone(stream))));
         let mut is_first = true;
+        stream.set_write_timeout(Some(limits.timeout))?;
         loop {
-            // A streamed answer to the last request may have removed this timeout.
-            stream.set_write_timeout(Some(limits.timeout))?;
             let head = incoming.next_request(limits, &self.is_crowded)?;
             connection.has_request.store(true, Ordering::SeqCst);
             let request = match head {
@@ -277,6 +276,9 @@ impl Port {
             answer(&mut exchange)?;
             if !exchange.is_reusable() {
                 return answer::close(stream, limits);
+            }
+            if exchange.is_streamed() {
+                stream.set_write_timeout(Some(limits.timeout))?;
             }
             connection.has_request.store(false, Ordering::SeqCst);
             is_first = false;

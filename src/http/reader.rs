@@ -1,7 +1,8 @@
 //! Reads requests and their bodies from a connection.
 //!
 //! One read from the socket can bring a head, a body and the next request. So all share the buffer of one `Reader`, which knows how
-//! much of the current body is left. A body is passed on in parts, as the handler reads it.
+//! much of the current body is left. A body is passed on in parts, as the handler reads it. Reads are repeated after `EINTR`, because
+//! a read with a timeout fails after each signal, also after SIGCONT.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -10,6 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rustix::buffer::spare_capacity;
+use rustix::io::{read, retry_on_intr};
 
 use super::request::{Framing, ParsedHead, Request, parse};
 use super::{Limits, Refusal};
@@ -58,6 +61,10 @@ pub struct Reader {
     rest: Rest,
     /// The client waits for `100 Continue` before it sends the body, and has not got that answer yet.
     expects_continue: bool,
+    /// How long the client may pause in the body. `None`: for ever.
+    body_timeout: Option<Duration>,
+    /// The socket's current timeout. Setting it again would cost a system call for each read.
+    socket_timeout: Option<Duration>,
 }
 
 /// The unread part of the body.
@@ -86,7 +93,15 @@ impl Incoming {
 
 impl Reader {
     pub const fn new(stream: Arc<TcpStream>) -> Self {
-        Self { stream, buffer: Vec::new(), start: 0, rest: Rest::Bytes(0), expects_continue: false }
+        Self {
+            stream,
+            buffer: Vec::new(),
+            start: 0,
+            rest: Rest::Bytes(0),
+            expects_continue: false,
+            body_timeout: None,
+            socket_timeout: None,
+        }
     }
 
     fn next_request(&mut self, limits: &Limits, is_crowded: &AtomicBool) -> io::Result<Head> {
@@ -94,7 +109,7 @@ impl Reader {
         let mut has_begun = self.start < self.buffer.len();
         loop {
             let received = &self.buffer[self.start..];
-            match parse(received) {
+            match if received.is_empty() { Ok(None) } else { parse(received) } {
                 Ok(Some(ParsedHead { request, framing, length })) => {
                     self.start += length;
                     return self.start_body(request, framing, limits);
@@ -134,7 +149,7 @@ impl Reader {
             Framing::Chunks => Rest::ChunkSize,
         };
         self.expects_continue = request.expects_continue();
-        self.stream.set_read_timeout(Some(limits.timeout))?;
+        self.body_timeout = Some(limits.timeout);
         Ok(Head::Complete(request))
     }
 
@@ -150,22 +165,27 @@ impl Reader {
 
     /// `None`: the client was silent.
     fn fill_within(&mut self, timeout: Duration) -> io::Result<Option<usize>> {
-        self.stream.set_read_timeout(Some(timeout))?;
-        match self.fill() {
+        match self.fill(Some(timeout)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
             read => read.map(Some),
         }
     }
 
     /// Receives more bytes. Zero: the client has closed the connection.
-    fn fill(&mut self) -> io::Result<usize> {
+    fn fill(&mut self, timeout: Option<Duration>) -> io::Result<usize> {
+        self.set_socket_timeout(timeout)?;
         self.buffer.drain(..self.start);
         self.start = 0;
-        let old = self.buffer.len();
-        self.buffer.resize(old + READ_BYTES, 0);
-        let read = receive(&self.stream, &mut self.buffer[old..]);
-        self.buffer.truncate(old + read.as_ref().unwrap_or(&0));
-        read
+        self.buffer.reserve_exact(READ_BYTES);
+        Ok(retry_on_intr(|| read(&*self.stream, spare_capacity(&mut self.buffer)))?)
+    }
+
+    fn set_socket_timeout(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+        if self.socket_timeout != timeout {
+            self.stream.set_read_timeout(timeout)?;
+            self.socket_timeout = timeout;
+        }
+        Ok(())
     }
 
     /// A part of the body. Zero: its end.
@@ -201,7 +221,8 @@ impl Reader {
         let limit = into.len().min(usize::try_from(left).unwrap_or(usize::MAX));
         let received = &self.buffer[self.start..];
         let count = if received.is_empty() {
-            receive(&self.stream, &mut into[..limit])?
+            self.set_socket_timeout(self.body_timeout)?;
+            retry_on_intr(|| read(&*self.stream, &mut into[..limit]))?
         } else {
             let count = limit.min(received.len());
             into[..count].copy_from_slice(&received[..count]);
@@ -246,16 +267,11 @@ impl Reader {
             if received.len() > CHUNK_LINE_BYTES_MAX {
                 return Err(invalid("the size of a chunk is too long"));
             }
-            if self.fill()? == 0 {
+            if self.fill(self.body_timeout)? == 0 {
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the body is incomplete"));
             }
         }
     }
-}
-
-/// Retries after `EINTR`, because a read with a timeout fails after each signal, also after SIGCONT.
-fn receive(stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
-    Ok(rustix::io::retry_on_intr(|| rustix::io::read(stream, &mut *into))?)
 }
 
 fn invalid(reason: &str) -> io::Error {
@@ -270,8 +286,8 @@ pub struct Body {
 
 impl Body {
     /// The client can pause for this long. `None`: for ever.
-    pub fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
-        self.incoming.reader.lock().stream.set_read_timeout(timeout)
+    pub fn set_timeout(&self, timeout: Option<Duration>) {
+        self.incoming.reader.lock().body_timeout = timeout;
     }
 }
 

@@ -125,7 +125,7 @@ pub fn publish(
         (true, None) => {
             // A body without a length can be a stream with long pauses between its lines, so it gets no timeout.
             if exchange.request.header("content-length").is_none() {
-                exchange.body().set_timeout(None)?;
+                exchange.body().set_timeout(None);
             }
             publish_lines(exchange.body(), &options, publishers)?
         }

@@ -110,7 +110,7 @@ pub fn read_body(
 
     let mut body = exchange.body();
     let mut part = Part::new(budget);
-    let mut buffer = [0; FREE_BYTES];
+    let mut buffer = vec![0; length.map_or(FREE_BYTES, |length| (length as usize).clamp(1, FREE_BYTES))];
     loop {
         let count = body.read(&mut buffer).map_err(|error| match error.kind() {
             // A malformed or late body still gets an answer. Other errors mean that the connection has failed.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::Thread;
+use std::thread::{Thread, ThreadId};
 
 use super::core::Core;
 use super::event::AckRange;
@@ -17,6 +17,8 @@ use crate::client::requests::queue::Queue;
 pub(super) struct Waiters(Option<Vec<Waiter>>);
 
 struct Waiter {
+    /// A copy of the id in `thread`, so that a search reads no memory of other threads.
+    id: ThreadId,
     /// It waits for all events before this one.
     end: Sequence,
     thread: Thread,
@@ -54,14 +56,15 @@ impl Waiters {
     }
 
     pub(super) fn add(&mut self, end: Sequence, is_woken: Option<Arc<AtomicBool>>) {
-        self.0.get_or_insert_default().push(Waiter { end, thread: std::thread::current(), is_woken });
+        let thread = std::thread::current();
+        self.0.get_or_insert_default().push(Waiter { id: thread.id(), end, thread, is_woken });
     }
 
     pub(super) fn remove_current(&mut self) {
         let current = std::thread::current().id();
         // A thread waits twice if its check uses this publisher.
         if let Some(waiters) = &mut self.0
-            && let Some(place) = waiters.iter().rposition(|waiter| waiter.thread.id() == current)
+            && let Some(place) = waiters.iter().rposition(|waiter| waiter.id == current)
         {
             waiters.remove(place);
         }
