@@ -260,13 +260,13 @@ class SendMany(unittest.TestCase):
 class Package(unittest.TestCase):
     def test_stub_has_the_texts_of_the_module(self) -> None:
         stub = ast.parse(pathlib.Path(tercet.__file__).with_suffix(".pyi").read_text())
-        classes = [node for node in stub.body if isinstance(node, ast.ClassDef)]
+        classes = [node for node in stub.body if isinstance(node, ast.ClassDef) and not node.name.startswith("_")]
         self.assertEqual(len(classes), len(tercet.__all__))
         for node in classes:
             found = getattr(tercet, node.name)
             self.assertEqual(ast.get_docstring(node), inspect.getdoc(found), node.name)
             for part in node.body:
-                if isinstance(part, ast.FunctionDef) and not part.name.startswith("_"):
+                if isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef) and not part.name.startswith("_"):
                     text = inspect.getdoc(getattr(found, part.name))
                     self.assertEqual(ast.get_docstring(part), text, f"{node.name}.{part.name}")
 
@@ -543,6 +543,45 @@ class Processes(unittest.TestCase):
 
 
 class Asyncio(unittest.TestCase):
+    def test_awaited_events_keep_their_order(self) -> None:
+        # Together they exceed the publisher's window of 8 MiB.
+        bodies = [f"{number}".encode() * (100_000 if number % 3 else 1) for number in range(120)]
+
+        async def main() -> list[tercet.Ack]:
+            with CLUSTER.publisher() as publisher:
+                return await asyncio.gather(*(publisher.publish_async("awaited", body) for body in bodies))
+
+        offsets = [ack.offset for ack in asyncio.run(main())]
+        events = list(CLUSTER.subscribe("awaited", until_end=True))
+        self.assertEqual(offsets, [event.offset for event in events])
+        self.assertTrue([event.body for event in events] == bodies)
+
+    def test_awaited_calls_of_tables_have_their_results(self) -> None:
+        async def main() -> None:
+            table = CLUSTER.table("awaited-rows")
+            offsets = await asyncio.gather(*(table.put_async(f"{key}", "1") for key in range(300)))
+            self.assertEqual(offsets, [row.offset for row in sorted(table.list(), key=lambda row: int(row.key))])
+            with self.assertRaises(tercet.Conflict):
+                await table.put_async("7", "2", if_absent=True)
+            transaction = tercet.Transaction()
+            transaction.require("awaited-rows", "7", await table.get_async("7"))
+            transaction.put("awaited-rows", "7", "3")
+            committed = await CLUSTER.commit_async(transaction)
+            await table.delete_async("7", if_offset=committed.offset)
+            self.assertIsNone(await table.get_async("7"))
+
+        asyncio.run(main())
+
+    def test_cancelled_call_leaves_the_loop_running(self) -> None:
+        async def main() -> None:
+            with CLUSTER.publisher() as publisher:
+                with silent_node(), self.assertRaises(TimeoutError):
+                    await asyncio.wait_for(publisher.publish_async("cancelled", "1"), 0.05)
+                await publisher.publish_async("cancelled", "2")
+
+        asyncio.run(main())
+        self.assertEqual(read("cancelled"), [b"1", b"2"])
+
     def test_loop_serves_all_clients(self) -> None:
         async def count(subscriber: tercet.Subscriber) -> int:
             return len([event async for event in subscriber])

@@ -75,6 +75,35 @@ impl SharedPublisher {
     pub fn publish_timed(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, Error> {
         let (mut engine, sequence) = self.enqueue(&event, timing)?;
         engine.queue.requests.awaited.push(sequence);
+        self.wait_for_ack(engine, sequence)
+    }
+
+    /// The first half of [`publish`](Self::publish), for event loops: it never waits. `None`: the window is full. Another thread must
+    /// then call [`finish_publish`](Self::finish_publish) once with the sequence.
+    #[doc(hidden)]
+    pub fn try_start_publish(&self, event: Event<'_>) -> Result<Option<u64>, Error> {
+        let mut engine = self.0.lock()?;
+        let sequence = engine.try_send(&event, Timing::Now, 0)?;
+        engine.queue.requests.awaited.extend(sequence);
+        self.0.leave_to_thread(&mut engine);
+        Ok(sequence.map(|sequence| sequence.0))
+    }
+
+    #[doc(hidden)]
+    pub fn finish_publish(&self, sequence: u64) -> Result<Ack, Error> {
+        self.wait_for_ack(self.0.lock()?, Sequence(sequence))
+    }
+
+    /// Waits until the oldest event has left a full window.
+    #[doc(hidden)]
+    pub fn wait_for_space(&self) -> Result<(), Error> {
+        let engine = self.0.lock()?;
+        let end = engine.outbox().next_sequence().min(engine.outbox().first().next());
+        self.wait_for_acks_before(engine, end).1
+    }
+
+    /// `sequence` must be among the awaited ones.
+    fn wait_for_ack<'a>(&'a self, engine: Guard<'a>, sequence: Sequence) -> Result<Ack, Error> {
         let (mut engine, acked) = self.wait_for_acks_before(engine, sequence.next());
         engine.queue.requests.awaited.retain(|awaited| *awaited != sequence);
         acked.map_err(|reason| Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) })?;

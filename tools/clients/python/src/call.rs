@@ -23,6 +23,8 @@ enum Running {
         is_interrupted: bool,
     },
     Call,
+    /// A call for a task of an event loop. It ends when this function returns false.
+    Task(Box<dyn Fn() -> bool>),
     /// A call, which a signal handler has ended with this exception.
     Ended(PyErr),
 }
@@ -35,6 +37,7 @@ thread_local! {
 pub fn check_signals() -> bool {
     let known = RUNNING.with_borrow(|running| match running {
         Running::Other => Some(true),
+        Running::Task(check) => Some(check()),
         Running::Drop { earliest_end, .. } if Instant::now() < *earliest_end => Some(true),
         Running::Drop { is_interrupted: true, .. } => Some(false),
         Running::Drop { .. } | Running::Call => None,
@@ -77,6 +80,14 @@ pub fn call_for<T: Send>(
         let _ = raised.value(py).call_method1("add_note", (error.to_string(),));
     }
     Err(raised)
+}
+
+/// Runs a function of the client on a thread that never takes the global lock. `check` replaces the signal handlers.
+pub fn run_for_task<T>(check: Box<dyn Fn() -> bool>, work: impl FnOnce() -> T) -> T {
+    let outer = RUNNING.replace(Running::Task(check));
+    let result = work();
+    RUNNING.set(outer);
+    result
 }
 
 /// Drops a client without the global lock, because that can wait for the cluster. Returns the exception of a signal

@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use tercet_common::{Pool, Services};
 
+use crate::async_calls::{AsyncCall, AsyncCalls};
 use crate::call::{Timeout, call, check_signals};
 use crate::consumer::Consumer;
 use crate::error::{bad_input, to_exception};
@@ -54,6 +55,11 @@ fn variable(name: &str) -> Option<String> {
 }
 
 impl Cluster {
+    fn commit_and_wait(&self, transaction: &client::Transaction) -> Result<Committed, client::Error> {
+        let open = || Ok(self.cluster.transactions());
+        self.transactions.with("", open, |client| client.commit(transaction)).map(Committed::from)
+    }
+
     fn with_timers<T: Send>(
         &self,
         py: Python<'_>,
@@ -258,9 +264,13 @@ impl Cluster {
     /// of threads can commit at a time. The cluster keeps the connections, and a forked child opens its own.
     fn commit(&self, py: Python<'_>, transaction: &Transaction) -> PyResult<Committed> {
         let transaction = transaction.prepare_commit()?;
-        let open = || Ok(self.cluster.transactions());
-        call(py, || self.transactions.with("", open, |client| client.commit(transaction)))
-            .map(Committed::from)
+        call(py, || self.commit_and_wait(transaction))
+    }
+
+    /// For `commit_async`.
+    fn _start_commit(slf: Py<Self>, calls: &AsyncCalls, transaction: &Transaction) -> PyResult<AsyncCall> {
+        let transaction = transaction.prepare_commit()?.clone();
+        calls.start(move || slf.get().commit_and_wait(&transaction))
     }
 
     /// Asks the service that runs in the nodes, and returns its answer.

@@ -1,6 +1,7 @@
 //! The client for Python. `python/tercet/__init__.pyi` describes the package.
 
 mod arrow;
+mod async_calls;
 mod call;
 mod cluster;
 mod consumer;
@@ -24,6 +25,8 @@ mod workers;
 /// The part of the package `tercet` that is written in Rust.
 #[pyo3::pymodule(name = "_tercet")]
 mod module {
+    #[pymodule_export]
+    use crate::async_calls::{AsyncCall, AsyncCalls};
     #[pymodule_export]
     use crate::cluster::Cluster;
     #[pymodule_export]

@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use client::{SharedPublisher, Timing};
 use pyo3::prelude::*;
 
+use crate::async_calls::{AsyncCall, AsyncCalls};
 use crate::call::{call, release};
 use crate::error::{bad_input, to_exception};
 use crate::event::{Ack, Data, Options};
@@ -66,6 +67,32 @@ impl Publisher {
         let publisher = self.get()?;
         let options = Options { attributes, priority, timestamp_ns };
         options.with_event(topic, &body, |event| Ok(call(py, || publisher.publish(event))?.into()))
+    }
+
+    /// For `publish_async`. `None`: the window is full, and the event was not taken.
+    fn _start_publish(
+        &self,
+        calls: &AsyncCalls,
+        topic: &str,
+        body: Data<'_>,
+        attributes: Option<&Bound<'_, PyAny>>,
+        priority: u8,
+        timestamp_ns: Option<u64>,
+    ) -> PyResult<Option<AsyncCall>> {
+        let publisher = self.get()?;
+        Options { attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
+            calls.try_start(|| {
+                let sequence = publisher.try_start_publish(event).map_err(to_exception)?;
+                let publisher = publisher.clone();
+                Ok(sequence.map(|sequence| move || publisher.finish_publish(sequence).map(Ack::from)))
+            })
+        })
+    }
+
+    /// For `publish_async`.
+    fn _start_wait_for_space(&self, calls: &AsyncCalls) -> PyResult<AsyncCall> {
+        let publisher = self.get()?;
+        calls.start(move || publisher.wait_for_space())
     }
 
     /// Sends an event without waiting for its acknowledgement, and returns its sequence. Much faster than

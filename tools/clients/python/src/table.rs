@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple, PyType};
 use tercet_common::Pool;
 
+use crate::async_calls::{AsyncCall, AsyncCalls};
 use crate::call::{call, release, to_seconds};
 use crate::error::{bad_input, class};
 use crate::event::Data;
@@ -84,7 +85,53 @@ impl Table {
         py: Python<'_>,
         work: impl Fn(&mut client::Table) -> Result<T, Error> + Send,
     ) -> PyResult<T> {
-        call(py, || self.clients.with(&self.name, || self.cluster.table(&self.name), work))
+        call(py, || self.with_client(work))
+    }
+
+    fn with_client<T>(&self, work: impl Fn(&mut client::Table) -> Result<T, Error>) -> Result<T, Error> {
+        self.clients.with(&self.name, || self.cluster.table(&self.name), work)
+    }
+}
+
+fn get_row(table: &mut client::Table, key: &[u8], offset: Option<u64>) -> Result<Option<Row>, Error> {
+    let row = match offset {
+        Some(offset) => table.get_at(key, offset),
+        None => table.get(key),
+    };
+    Ok(row?.map(Row::from))
+}
+
+/// A put without its key and value.
+#[derive(Clone, Copy)]
+struct Put {
+    condition: Given<u64>,
+    expire: Option<Expiry>,
+}
+
+impl Put {
+    fn new(condition: Given<u64>, expire: Option<Expiry>) -> PyResult<Self> {
+        // A loop that retries after a conflict would never end.
+        if matches!(condition, Given::Yes(Some(0))) {
+            return Err(bad_input("no row has the offset 0; for a new key, use `if_absent=True`"));
+        }
+        Ok(Self { condition, expire })
+    }
+
+    fn write(self, table: &mut client::Table, key: &[u8], value: &[u8]) -> Result<u64, Error> {
+        match (self.condition, self.expire) {
+            (Given::No, None) => table.put(key, value),
+            (Given::No, Some(Expiry(time))) => table.put_expiring(key, value, time),
+            (Given::Yes(offset), None) => table.put_if(key, value, offset),
+            (Given::Yes(offset), Some(Expiry(time))) => table.put_expiring_if(key, value, time, offset),
+        }
+    }
+}
+
+fn delete_row(table: &mut client::Table, key: &[u8], condition: Given<u64>) -> Result<u64, Error> {
+    match condition {
+        Given::No => table.delete(key),
+        Given::Yes(Some(offset)) => table.delete_if(key, offset),
+        Given::Yes(None) => table.delete_if_absent(key),
     }
 }
 
@@ -95,11 +142,18 @@ impl Table {
     /// With `offset`, it only has to include that event. Any node can answer that, also without a leader.
     #[pyo3(signature = (key, *, offset=None))]
     fn get(&self, py: Python<'_>, key: Data<'_>, offset: Option<u64>) -> PyResult<Option<Row>> {
-        let row = self.call(py, |table| match offset {
-            Some(offset) => table.get_at(&key.0, offset),
-            None => table.get(&key.0),
-        })?;
-        Ok(row.map(Row::from))
+        self.call(py, |table| get_row(table, &key.0, offset))
+    }
+
+    /// For `get_async`.
+    fn _start_get(
+        slf: Py<Self>,
+        calls: &AsyncCalls,
+        key: Data<'_>,
+        offset: Option<u64>,
+    ) -> PyResult<AsyncCall> {
+        let key = key.0.into_owned();
+        calls.start(move || slf.get().with_client(|table| get_row(table, &key, offset)))
     }
 
     /// Stores a row, and returns its offset when it is durable. For many rows, `Publisher.put` is faster.
@@ -122,17 +176,27 @@ impl Table {
         if_row: Given<Py<Row>>,
         expire: Option<Expiry>,
     ) -> PyResult<u64> {
-        let condition = find_condition(&key.0, if_offset, if_absent, if_row)?;
-        // A loop that retries after a conflict would never end.
-        if matches!(condition, Given::Yes(Some(0))) {
-            return Err(bad_input("no row has the offset 0; for a new key, use `if_absent=True`"));
-        }
-        self.call(py, |table| match (condition, expire) {
-            (Given::No, None) => table.put(&key.0, &value.0),
-            (Given::No, Some(Expiry(time))) => table.put_expiring(&key.0, &value.0, time),
-            (Given::Yes(offset), None) => table.put_if(&key.0, &value.0, offset),
-            (Given::Yes(offset), Some(Expiry(time))) => table.put_expiring_if(&key.0, &value.0, time, offset),
-        })
+        let put = Put::new(find_condition(&key.0, if_offset, if_absent, if_row)?, expire)?;
+        self.call(py, |table| put.write(table, &key.0, &value.0))
+    }
+
+    /// For `put_async`.
+    #[pyo3(signature = (calls, key, value, *, if_offset=Given::No, if_absent=false, if_row=Given::No, expire=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
+    fn _start_put(
+        slf: Py<Self>,
+        calls: &AsyncCalls,
+        key: Data<'_>,
+        value: Data<'_>,
+        if_offset: Given<u64>,
+        if_absent: bool,
+        if_row: Given<Py<Row>>,
+        expire: Option<Expiry>,
+    ) -> PyResult<AsyncCall> {
+        let put = Put::new(find_condition(&key.0, if_offset, if_absent, if_row)?, expire)?;
+        let key = key.0.into_owned();
+        let value = value.0.into_owned();
+        calls.start(move || slf.get().with_client(|table| put.write(table, &key, &value)))
     }
 
     /// Takes the lock with this key, and waits until it is free. After `wait` seconds, it raises `Conflict`.
@@ -161,11 +225,21 @@ impl Table {
         if_row: Given<Py<Row>>,
     ) -> PyResult<u64> {
         let condition = find_condition(&key.0, if_offset, false, if_row)?;
-        self.call(py, |table| match condition {
-            Given::No => table.delete(&key.0),
-            Given::Yes(Some(offset)) => table.delete_if(&key.0, offset),
-            Given::Yes(None) => table.delete_if_absent(&key.0),
-        })
+        self.call(py, |table| delete_row(table, &key.0, condition))
+    }
+
+    /// For `delete_async`.
+    #[pyo3(signature = (calls, key, *, if_offset=Given::No, if_row=Given::No))]
+    fn _start_delete(
+        slf: Py<Self>,
+        calls: &AsyncCalls,
+        key: Data<'_>,
+        if_offset: Given<u64>,
+        if_row: Given<Py<Row>>,
+    ) -> PyResult<AsyncCall> {
+        let condition = find_condition(&key.0, if_offset, false, if_row)?;
+        let key = key.0.into_owned();
+        calls.start(move || slf.get().with_client(|table| delete_row(table, &key, condition)))
     }
 
     /// Deletes the rows whose keys begin with `prefix`, which must not be empty, and returns their number.

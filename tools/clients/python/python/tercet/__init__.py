@@ -1,7 +1,7 @@
 """A client of the Tercet event log. The calls that wait let other threads run, and Ctrl-C ends them."""
 
 # A worker may be unable to read `_workers` later, for example after it has changed its user.
-from . import _failed_calls, _loops, _workers  # noqa: F401
+from . import _async_calls, _failed_calls, _loops, _workers  # noqa: F401
 from ._errors import (
     BadInput,
     Conflict,
@@ -37,11 +37,18 @@ from ._tercet import (
     Timer,
     Transaction,
     Watcher,
+    _AsyncCall,  # noqa: F401
+    _AsyncCalls,  # noqa: F401
 )
 
 Consumer.run = _loops.run
 Consumer.run_batch = _loops.run_batch
 Publisher.send_many = _loops.send_many
+Publisher.publish_async = _async_calls.publish_async
+Table.get_async = _async_calls.get_async
+Table.put_async = _async_calls.put_async
+Table.delete_async = _async_calls.delete_async
+Cluster.commit_async = _async_calls.commit_async
 _failed_calls.wrap_methods(Outputs, "send", "send_later", "cancel", "put", "delete", "get")
 _failed_calls.wrap_methods(Transaction, "send", "send_later", "cancel", "put", "delete", "require")
 

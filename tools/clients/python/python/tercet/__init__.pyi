@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterat
 from datetime import datetime, timedelta
 from os import PathLike
 from types import TracebackType
-from typing import Any, Literal, Self, SupportsIndex, TypeAlias, final
+from typing import Any, Generic, Literal, Self, SupportsIndex, TypeAlias, TypeVar, final
 
 import pyarrow  # type: ignore[import-untyped]
 
@@ -44,6 +44,7 @@ __all__ = [
     "Watcher",
 ]
 
+_Result_co = TypeVar("_Result_co", covariant=True)
 _Filter: TypeAlias = str | Iterable[str]
 _Start: TypeAlias = str | SupportsIndex | datetime
 _Data: TypeAlias = bytes | bytearray | memoryview | str
@@ -266,6 +267,9 @@ class Cluster:
         After `NotAcknowledged`, the transaction may be stored or not; with an id, it is safe to repeat. Any number
         of threads can commit at a time. The cluster keeps the connections, and a forked child opens its own.
         """
+    async def commit_async(self, transaction: Transaction) -> Committed:
+        """Like `commit`, in an event loop. If the task is cancelled, the transaction may be stored or not."""
+    def _start_commit(self, calls: _AsyncCalls, transaction: Transaction) -> _AsyncCall[Committed]: ...
     def query(self, service: str, request: _Data, offset: int | None = None) -> bytes:
         """Asks the service that runs in the nodes, and returns its answer.
 
@@ -317,6 +321,19 @@ class Publisher:
 
         After `NotAcknowledged`, don't publish the event again, but call `flush`. After any other error, it
         was not taken. `attributes` is a mapping, or pairs of names and values.
+        """
+    async def publish_async(
+        self,
+        topic: str,
+        body: _Data,
+        *,
+        attributes: _Attributes | None = None,
+        priority: int = 0,
+        timestamp_ns: int | None = None,
+    ) -> Ack:
+        """Like `publish`, in an event loop. Events keep the order in which their calls begin.
+
+        If the task is cancelled, the event may still be stored. Don't publish it again, but call `flush`.
         """
     def send(
         self,
@@ -395,6 +412,16 @@ class Publisher:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None: ...
     # For the package itself.
+    def _start_publish(
+        self,
+        calls: _AsyncCalls,
+        topic: str,
+        body: _Data,
+        attributes: _Attributes | None,
+        priority: int,
+        timestamp_ns: int | None,
+    ) -> _AsyncCall[Ack] | None: ...
+    def _start_wait_for_space(self, calls: _AsyncCalls) -> _AsyncCall[object]: ...
     def _send_list(self, topic: str, bodies: Iterable[_Data]) -> int: ...
 
 @final
@@ -629,6 +656,36 @@ class Table:
         """
     def watch(self, prefix: _Data = "") -> Watcher:
         """Reads the same rows as `list`. The watcher returns them, then a mark, and then each later change."""
+    async def get_async(self, key: _Data, *, offset: int | None = None) -> Row | None:
+        """Like `get`, in an event loop."""
+    async def put_async(
+        self,
+        key: _Data,
+        value: _Data,
+        *,
+        if_offset: int = ...,
+        if_absent: bool = False,
+        if_row: Row | None = ...,
+        expire: _Delay | datetime | None = None,
+    ) -> int:
+        """Like `put`, in an event loop. If the task is cancelled, the row may be stored or not."""
+    async def delete_async(self, key: _Data, *, if_offset: int = ..., if_row: Row | None = ...) -> int:
+        """Like `delete`, in an event loop. If the task is cancelled, the row may be deleted or not."""
+    def _start_get(self, calls: _AsyncCalls, key: _Data, offset: int | None) -> _AsyncCall[Row | None]: ...
+    def _start_put(
+        self,
+        calls: _AsyncCalls,
+        key: _Data,
+        value: _Data,
+        *,
+        if_offset: int = ...,
+        if_absent: bool = False,
+        if_row: Row | None = ...,
+        expire: _Delay | datetime | None = None,
+    ) -> _AsyncCall[int]: ...
+    def _start_delete(
+        self, calls: _AsyncCalls, key: _Data, *, if_offset: int = ..., if_row: Row | None = ...
+    ) -> _AsyncCall[int]: ...
 
 @final
 class Row:
@@ -852,3 +909,20 @@ class NodeStatus:
     @property
     def last_offset(self) -> int | None:
         """Newest committed event."""
+
+@final
+class _AsyncCall(Generic[_Result_co]):
+    """A call that has started."""
+    @property
+    def id(self) -> int:
+        """Its number among the calls of its loop."""
+    def cancel(self) -> None:
+        """Ends the call's wait soon, as Ctrl-C would."""
+
+@final
+class _AsyncCalls:
+    """The calls of one event loop."""
+    def fileno(self) -> int:
+        """The descriptor that is readable while `take` has something to do."""
+    def take(self) -> list[tuple[int, object]]:
+        """The id of each finished call, with its result or its exception."""

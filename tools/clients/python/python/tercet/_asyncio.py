@@ -1,14 +1,20 @@
-"""Clients in an event loop. They need no thread: the loop waits for the client's descriptor."""
+"""Clients in an event loop. The loop waits for the descriptor of a reader, or for that of its finished calls."""
+
+from __future__ import annotations
 
 import asyncio
 import contextlib
 import inspect
 import os
-from collections.abc import Callable
+import weakref
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
 
-from . import BadInput, Change, Consumer, Event, Outputs, Subscriber, Watcher
+from . import BadInput, Change, Consumer, Event, Outputs, Publisher, Subscriber, Watcher, _AsyncCall, _AsyncCalls
 from ._loops import check_result, check_run
 
+_Result = TypeVar("_Result")
 _Client = Subscriber | Consumer | Watcher
 _awaited: dict[_Client, tuple[asyncio.AbstractEventLoop, asyncio.Event]] = {}
 
@@ -77,3 +83,69 @@ async def _handle(
         failure = error
     check_result(result)
     consumer._end_attempt(outputs, failure)
+
+
+@dataclass
+class _Queue:
+    """The tasks that wait for space in the window of one publisher."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    tasks: int = 0
+
+
+class LoopCalls:
+    """The unfinished calls of one event loop. Without any, this has no reference to the loop."""
+
+    def __init__(self) -> None:
+        self.native = _AsyncCalls()
+        self._futures: dict[int, asyncio.Future[Any]] = {}
+        self._queues: dict[Publisher, _Queue] = {}
+
+    def take_results(self) -> None:
+        for number, result in self.native.take():
+            future = self._futures.pop(number)
+            if not future.done():
+                future.set_result(result)
+
+    async def finish(self, call: _AsyncCall[_Result]) -> _Result:
+        loop = asyncio.get_running_loop()
+        future = self._futures[call.id] = loop.create_future()
+        try:
+            result: _Result = await future
+        except asyncio.CancelledError:
+            call.cancel()
+            # Otherwise the call could still send its write after a later one of this task.
+            if call.id in self._futures:
+                self._futures[call.id] = loop.create_future()
+                await self._futures[call.id]
+            raise
+        if isinstance(result, BaseException):
+            raise result
+        return result
+
+    def has_queue(self, publisher: Publisher) -> bool:
+        return publisher in self._queues
+
+    @contextlib.asynccontextmanager
+    async def queue_for(self, publisher: Publisher) -> AsyncIterator[None]:
+        """Lets tasks continue one after the other, so that their events keep their order."""
+        queue = self._queues.setdefault(publisher, _Queue())
+        queue.tasks += 1
+        try:
+            async with queue.lock:
+                yield
+        finally:
+            queue.tasks -= 1
+            if queue.tasks == 0:
+                del self._queues[publisher]
+
+
+_calls: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, LoopCalls] = weakref.WeakKeyDictionary()
+
+
+def find_calls() -> LoopCalls:
+    loop = asyncio.get_running_loop()
+    if (calls := _calls.get(loop)) is None:
+        calls = _calls[loop] = LoopCalls()
+        loop.add_reader(calls.native.fileno(), calls.take_results)
+    return calls
