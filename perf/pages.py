@@ -55,7 +55,7 @@ def describe_origin(environment: Result) -> str:
     if run_git("diff", "--name-only", "HEAD", "--", ":!*.md", ":!*.svg"):
         commit += "-dirty"
     machine = f"{os.cpu_count()} CPUs ({environment['cpu']}), {environment['kernel']}, {environment['file_system']}"
-    return f"Commit {commit}, {time.strftime('%Y-%m-%d')}, {machine}."
+    return f"Commit {commit} ({environment['build']}), {time.strftime('%Y-%m-%d')}, {machine}."
 
 
 def find_section(page: Path, name: str) -> re.Match[str]:

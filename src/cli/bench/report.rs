@@ -18,6 +18,13 @@ use crate::cli::local::machine::{self, Environment, Limits};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::{output, show};
 
+/// How this program was built. `tools/packages/build-pgo` sets the variable.
+const BUILD: &str = match option_env!("TERCET_BUILT_WITH_PGO") {
+    Some(_) => "release with PGO",
+    None if cfg!(debug_assertions) => "debug",
+    None => "release",
+};
+
 pub struct Report {
     /// One measurement, or the steps of a ladder: first the maximum, then lower rates.
     pub runs: Vec<Run>,
@@ -124,6 +131,7 @@ impl Report {
             "kernel": self.environment.kernel,
             "file_system": self.file_system,
             "nodes": self.nodes,
+            "build": BUILD,
         });
         object.insert("environment".to_owned(), environment);
         if self.is_ladder() {
