@@ -165,6 +165,16 @@ pub(super) struct Summary {
     has_one_topic: bool,
 }
 
+/// Where a put or a delete is in its batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RowPlace {
+    /// The number of events before it.
+    pub number: u32,
+    /// Its position in [`EventsView::encoded`].
+    pub at: u32,
+    pub bytes: u32,
+}
+
 /// Identifies an event among those of its batch.
 #[derive(Clone, Copy, Debug)]
 pub struct EventIdentity {
@@ -284,21 +294,25 @@ impl<'a> EventsView<'a> {
         Some(first.topic)
     }
 
-    pub(super) fn summarize(&self) -> Summary {
+    /// Also adds the places of the rows to `rows`.
+    pub(super) fn summarize(&self, rows: &mut Vec<RowPlace>) -> Summary {
         let Some((first, first_bytes)) = raw_events(self.events).next() else { return Summary::default() };
         let topic = first.topic(first_bytes);
         let mut next = first.sequence();
         let mut is_single = self.producers.len() == 1;
         let mut summary =
             Summary { single_run: None, has_no_ids: true, has_no_rows: true, has_one_topic: true };
-        for (raw, bytes) in raw_events(self.events) {
+        for (number, (raw, bytes)) in (0..).zip(raw_events(self.events)) {
             is_single &= raw.sequence() == next;
             next = next.next();
             summary.has_one_topic = summary.has_one_topic && is_same_name(raw.topic(bytes), topic);
             if raw.has_attributes() {
                 summary.has_no_ids = summary.has_no_ids && raw.id(bytes).is_none();
-                summary.has_no_rows =
-                    summary.has_no_rows && raw.find_attribute(bytes, ROW_ATTRIBUTE).is_none();
+                if raw.find_attribute(bytes, ROW_ATTRIBUTE).is_some() {
+                    summary.has_no_rows = false;
+                    let at = (self.events.len() - bytes.len()) as u32;
+                    rows.push(RowPlace { number, at, bytes: raw.event_bytes() as u32 });
+                }
             }
         }
         Summary { single_run: is_single.then_some(first.sequence()), ..summary }

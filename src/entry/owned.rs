@@ -3,16 +3,22 @@
 //! The same entry goes to the disk, to peers and to subscribers. So its contents are checked once, and all users share one
 //! buffer.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
 use super::configuration::Configuration;
 use super::error::EntryError;
-use super::events::{EventsView, Summary};
+use super::event::{EventView, next_checked};
+use super::events::{EventsView, RowPlace, Summary};
 use super::header::EntryHeader;
 use super::open_producer::OpenProducer;
 use super::view::EntryView;
-use crate::base::ids::{EntryId, LogIndex, Term};
+use crate::base::ids::{EntryId, LogIndex, Offset, Term};
+use crate::base::prefetch::{prefetch, prefetch_shared};
+
+/// Enough for the topic and the key of most rows.
+const ROW_PREFETCH_BYTES: u32 = 128;
 
 /// An immutable encoded entry with valid contents. Cloning it only increments a reference count.
 #[derive(Clone)]
@@ -25,6 +31,8 @@ struct Inner {
     bytes: Vec<u8>,
     /// Facts about the events, computed once so that later users need not read each event.
     summary: Summary,
+    rows: Vec<RowPlace>,
+    chain: u64,
 }
 
 impl AsRef<[u8]> for Entry {
@@ -65,8 +73,9 @@ impl Entry {
         assert!(bytes.len() == header.total_bytes as usize, "the header must have the entry's size");
         let events = EntryView::assume_checked(header, &bytes, Summary::default()).events();
         // The contents are valid, so an error only means that this kind of entry has no events.
-        let summary = events.map(|events| events.summarize()).unwrap_or_default();
-        Self { inner: Arc::new(Inner { header, bytes, summary }) }
+        let mut rows = Vec::new();
+        let summary = events.map(|events| events.summarize(&mut rows)).unwrap_or_default();
+        Self { inner: Arc::new(Inner { chain: header.chain(), header, bytes, summary, rows }) }
     }
 
     pub fn header(&self) -> &EntryHeader {
@@ -95,7 +104,39 @@ impl Entry {
     }
 
     pub fn chain(&self) -> u64 {
-        self.inner.header.chain()
+        self.inner.chain
+    }
+
+    /// The size of the events that put or delete rows.
+    pub fn row_bytes(&self) -> u32 {
+        self.inner.rows.iter().map(|row| row.bytes).sum()
+    }
+
+    /// The events that put or delete rows. This reads no other event.
+    pub fn rows(&self) -> impl Iterator<Item = (Offset, EventView<'_>)> + Clone {
+        let events = self.events().map_or(&[][..], |events| events.encoded());
+        let base_offset = self.header().base_offset;
+        self.inner.rows.iter().map(move |&RowPlace { number, at, .. }| {
+            let (event, _) = next_checked(&events[at as usize..]).expect("a row is a whole event");
+            (base_offset.plus(number.into()), event)
+        })
+    }
+
+    /// Starts to load the beginning of each row. It has usually left the CPU cache when the tables apply it.
+    pub fn prefetch_rows(&self) {
+        let events = self.events().map_or(&[][..], |events| events.encoded());
+        for row in &self.inner.rows {
+            prefetch(&events[row.at as usize..][..row.bytes.min(ROW_PREFETCH_BYTES) as usize]);
+        }
+    }
+
+    /// Call this after the oldest entry of a queue was dropped. The next ones are in no CPU cache, and new entries will get their memory.
+    pub fn prefetch_oldest(entries: &VecDeque<Self>) {
+        // The address of an entry's bytes is known only after an earlier call has loaded that entry.
+        if let (Some(near), Some(far)) = (entries.get(1), entries.get(3)) {
+            prefetch_shared(&far.inner);
+            prefetch(near.bytes());
+        }
     }
 
     /// A borrowed view, without checking again.

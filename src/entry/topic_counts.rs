@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use super::archive::{put_name, read_name};
 use super::error::EntryError;
+use super::event::raw_events;
 use super::names::validate_topic;
+use super::names::{checked_text, is_same_name};
 use super::view::EntryView;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
@@ -91,6 +93,9 @@ impl CopiedList {
     }
 }
 
+/// An event is compared with this many of the last topics in its entry.
+const RECENT_TOPICS: usize = 8;
+
 /// One row for each topic. Events and rows must be added in the order of the log.
 #[derive(Clone, Default, Debug)]
 pub struct TopicCounts {
@@ -117,7 +122,7 @@ impl TopicCounts {
     /// Counts all events of an entry. If it is known that they have one topic, this reads only the first one.
     pub fn add_whole_entry(&mut self, entry: &EntryView<'_>) {
         let Some(topic) = entry.events().ok().and_then(|events| events.single_topic()) else {
-            return self.add_entry(entry, |_, _| true);
+            return self.add_entry(entry, Offset::ZERO, |_| true);
         };
         let header = entry.header();
         let row = TopicRow {
@@ -129,22 +134,27 @@ impl TopicCounts {
         self.add_row(topic, row);
     }
 
-    /// Counts the events of an entry for which `is_wanted` holds. An entry that is no valid batch adds nothing.
-    pub fn add_entry(&mut self, entry: &EntryView<'_>, is_wanted: impl Fn(Offset, &str) -> bool) {
+    /// Counts the events of an entry from `first` on, if their topic `is_wanted`. An entry that is no valid batch adds nothing.
+    pub fn add_entry(&mut self, entry: &EntryView<'_>, first: Offset, is_wanted: impl Fn(&str) -> bool) {
         let Ok(events) = entry.events() else { return };
         let last_written_unix_ns = entry.header().timestamp_unix_ns;
-        let topics = events.iter().map(|(offset, event)| (offset, event.topic));
-        let mut topics = topics.filter(|(offset, topic)| is_wanted(*offset, topic)).peekable();
-        while let Some((offset, topic)) = topics.next() {
-            let mut row =
-                TopicRow { events: 1, first_offset: offset, last_offset: offset, last_written_unix_ns };
-            // Neighbours often have the same topic, and need only one lookup.
-            while let Some((offset, _)) = topics.next_if(|(_, next)| *next == topic) {
-                row.events += 1;
-                row.last_offset = offset;
+        // Neighbours often have one of a few topics, which then need only one lookup.
+        let mut rows: Vec<(&[u8], TopicRow)> = Vec::new();
+        let offsets = (events.base_offset().0..).map(Offset);
+        for ((raw, bytes), offset) in
+            raw_events(events.encoded()).zip(offsets).filter(|(_, offset)| *offset >= first)
+        {
+            let topic = raw.topic(bytes);
+            match rows.iter_mut().rev().take(RECENT_TOPICS).find(|(known, _)| is_same_name(known, topic)) {
+                Some((_, row)) => *row = TopicRow { events: row.events + 1, last_offset: offset, ..*row },
+                None => rows.push((
+                    topic,
+                    TopicRow { events: 1, first_offset: offset, last_offset: offset, last_written_unix_ns },
+                )),
             }
-            self.add_row(topic, row);
         }
+        let rows = rows.into_iter().map(|(topic, row)| (checked_text(topic), row));
+        rows.filter(|(topic, _)| is_wanted(topic)).for_each(|(topic, row)| self.add_row(topic, row));
     }
 
     /// The rows, ordered by topic.

@@ -31,8 +31,8 @@ use crate::base::limits::{
 };
 use crate::base::prefetch::prefetch_shared;
 use crate::entry::{
-    ClockTimes, DueClock, EventView, EventsView, KEY_ATTRIBUTE, RowChange, RowTime, encode_delayed,
-    parse_event, strip_later, validate_topic,
+    ClockTimes, DueClock, Entry, EventView, KEY_ATTRIBUTE, RowChange, RowTime, encode_delayed, parse_event,
+    strip_later, validate_topic,
 };
 use crate::protocol::client::{
     DuePlace, EMPTY_PAGE, ReadKind, Record, RecordHead, RowDue, RowRef, TableSize, encode_list, encode_page,
@@ -183,13 +183,12 @@ impl Tables {
 
     /// A change spends most of its time waiting for memory, at one node of the map after the other. This loads the memory of all
     /// changes side by side.
-    pub fn prefetch_rows(&self, events: &EventsView<'_>) {
-        let is_worthwhile =
-            events.may_have_rows() && events.event_count() > 1 && self.bytes >= PREFETCH_BYTES_MIN;
-        if !is_worthwhile {
+    pub fn prefetch_rows(&self, entry: &Entry) {
+        if entry.header().event_count <= 1 || self.bytes < PREFETCH_BYTES_MIN {
             return;
         }
-        let searches = events.iter().filter_map(|(_, event)| {
+        entry.prefetch_rows();
+        let searches = entry.rows().filter_map(|(_, event)| {
             let key = event.attributes.get(KEY_ATTRIBUTE)?;
             Some((&self.tables.get(event.topic.as_bytes())?.rows, Key::from(key)))
         });

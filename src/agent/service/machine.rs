@@ -5,7 +5,7 @@
 use std::io::{self, Read, Write};
 
 use crate::base::ids::{Offset, Sequence};
-use crate::entry::{EntryHeader, EventView, EventsView};
+use crate::entry::{EntryHeader, EventView};
 use crate::tables::Tables;
 
 /// An event for the state machine.
@@ -48,17 +48,6 @@ pub enum Machine {
 }
 
 impl Machine {
-    /// Prefetches the rows that these events change. Returns false if no event can change the state, so that the caller can skip them.
-    pub fn prepare(&self, events: &EventsView<'_>) -> bool {
-        match self {
-            Self::Program(_) => true,
-            Self::Tables(tables) => {
-                tables.prefetch_rows(events);
-                events.may_have_rows()
-            }
-        }
-    }
-
     pub fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> AppliedOutputs {
         match self {
             Self::Program(program) => program.apply(input, next_output),

@@ -49,7 +49,7 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::base::service::ServiceKind;
-use crate::entry::{Entry, STATE_PART_BYTES_MAX, StatePart};
+use crate::entry::{Entry, EventView, EventsView, STATE_PART_BYTES_MAX, StatePart};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::stream::TABLES_NAME;
 
@@ -379,15 +379,32 @@ impl ServiceRunner {
 
     /// Returns whether it has reached the end of the entry.
     fn apply_entry(&mut self, running: &mut Running, entry: &Entry) -> Result<bool, End> {
-        // An entry without events can jump, and queries wait for the offset after it.
-        let Some(events) = entry.events().ok().filter(|events| running.machine.prepare(events)) else {
-            running.next_offset = running.next_offset.max(entry.header().next_offset());
-            return Ok(true);
+        let is_complete = match (&running.machine, entry.events()) {
+            (Machine::Program(_), Ok(events)) => self.apply_events(running, entry, &events, events.iter())?,
+            (Machine::Tables(tables), Ok(events)) if events.may_have_rows() => {
+                tables.prefetch_rows(entry);
+                self.apply_events(running, entry, &events, entry.rows())?
+            }
+            _ => true,
         };
+        // An entry without events can jump, and queries wait for the offset after it.
+        if is_complete {
+            running.next_offset = running.next_offset.max(entry.header().next_offset());
+        }
+        Ok(is_complete)
+    }
 
+    /// Applies the `wanted` events of an entry. Returns whether it has applied all of them.
+    fn apply_events<'e>(
+        &mut self,
+        running: &mut Running,
+        entry: &Entry,
+        events: &EventsView<'e>,
+        wanted: impl Iterator<Item = (Offset, EventView<'e>)>,
+    ) -> Result<bool, End> {
         // Events next to each other often have the same producer.
         let mut last = None;
-        for (offset, event) in &events {
+        for (offset, event) in wanted {
             // After a pause within this entry, its first events are already applied.
             if offset < running.next_offset {
                 continue;

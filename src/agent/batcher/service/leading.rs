@@ -41,6 +41,8 @@ struct SaveRequest {
 pub(super) struct SaveSchedule {
     /// Bytes of other entries since the last valid state, or since this node's start.
     grown_bytes: u64,
+    /// The bytes of puts and deletes among them.
+    row_bytes: u64,
     /// No snapshot is requested before this time, so failing snapshots can't keep all nodes busy, or crash them together. Each request and
     /// each applied part restarts the pause.
     pause_end_ns: u64,
@@ -55,7 +57,10 @@ pub(super) struct SaveSchedule {
 impl SaveSchedule {
     pub(super) fn note_applied(&mut self, entry: &Entry, part: Option<&StatePart>, pause_end_ns: u64) {
         match part {
-            None => self.grown_bytes += entry.len_bytes() as u64,
+            None => {
+                self.grown_bytes += entry.len_bytes() as u64;
+                self.row_bytes += u64::from(entry.row_bytes());
+            }
             Some(part) if part.is_last() => *self = Self { rest_end_ns: pause_end_ns, ..Self::default() },
             Some(_) => {
                 self.pause_end_ns = pause_end_ns;
@@ -211,10 +216,11 @@ impl Services {
                 && !has_later_state(report, stored)
                 && Some(report.offset) < reached
         };
+        let limit = |factor| bytes.saturating_mul(factor).max(self.limits.growth_bytes_min);
+        let has_grown =
+            grown_bytes >= limit(space.choose_factor()) || self.saves.row_bytes >= limit(GROWTH_FACTOR);
         match () {
-            () if grown_bytes >= bytes.saturating_mul(GROWTH_FACTOR).max(self.limits.growth_bytes_min) => {
-                Some("the log has grown")
-            }
+            () if has_grown => Some("the log has grown"),
             () if view.lacks_state() || self.reports(view).any(lacks_state) => {
                 Some("a node lacks the last one")
             }

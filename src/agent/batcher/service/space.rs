@@ -7,16 +7,20 @@
 
 use super::{Services, View};
 use crate::base::ids::LogIndex;
+use crate::base::service::ServiceKind;
 use crate::protocol::peer::DiskSpace;
 
 /// Unless space is short, saves take one byte of the log for this many others.
 pub(super) const GROWTH_FACTOR: u64 = 4;
+/// The factor for the tables while all disks have plenty of space. A start passes other events much faster than it applies rows.
+const TABLES_GROWTH_FACTOR: u64 = 16;
 
 /// The part of the log that a service keeps, and the size of the state that would release it.
 #[derive(Clone, Copy)]
 pub struct LogClaim {
     first: LogIndex,
     pub(super) state_bytes: u64,
+    kind: ServiceKind,
 }
 
 pub(super) struct Space {
@@ -36,6 +40,7 @@ impl Services {
         Some(LogClaim {
             first: saved.next_index,
             state_bytes: self.estimate_state_bytes().unwrap_or(saved.bytes),
+            kind: self.kind,
         })
     }
 }
@@ -50,8 +55,16 @@ impl Space {
         Self { own, other, freed_bytes, disks }
     }
 
-    pub const fn is_worth_a_save(&self) -> bool {
-        self.freed_bytes > self.own.state_bytes.saturating_mul(GROWTH_FACTOR)
+    /// The log may grow by this many times the size of a snapshot before the next one.
+    pub fn choose_factor(&self) -> u64 {
+        let plenty_bytes = self.own.state_bytes.saturating_mul(GROWTH_FACTOR * TABLES_GROWTH_FACTOR);
+        let has_plenty =
+            self.disks.iter().all(|disk| disk.is_some_and(|disk| disk.free_bytes >= plenty_bytes));
+        if self.own.kind == ServiceKind::Tables && has_plenty { TABLES_GROWTH_FACTOR } else { GROWTH_FACTOR }
+    }
+
+    pub fn is_worth_a_save(&self) -> bool {
+        self.freed_bytes > self.own.state_bytes.saturating_mul(self.choose_factor())
     }
 
     fn is_short(&self, disk: &DiskSpace) -> bool {
@@ -89,12 +102,17 @@ impl Space {
 
 #[cfg(test)]
 mod tests {
-    use super::{DiskSpace, LogClaim, LogIndex, Space};
+    use super::{DiskSpace, LogClaim, LogIndex, ServiceKind, Space};
 
     /// The state has 100 bytes.
     fn space(freed_bytes: u64, free: [u64; 3]) -> Space {
         let disks = free.map(|free_bytes| Some(DiskSpace { free_bytes, segment_bytes: 10 })).to_vec();
-        Space { own: LogClaim { first: LogIndex(5), state_bytes: 100 }, other: None, freed_bytes, disks }
+        Space {
+            own: LogClaim { first: LogIndex(5), state_bytes: 100, kind: ServiceKind::Tables },
+            other: None,
+            freed_bytes,
+            disks,
+        }
     }
 
     #[test]
@@ -109,6 +127,16 @@ mod tests {
     }
 
     #[test]
+    fn tables_save_rarely_while_disks_have_plenty() {
+        assert!(space(401, [6400, 6399, 6400]).is_worth_a_save());
+        assert!(!space(1600, [6400; 3]).is_worth_a_save());
+        assert!(space(1601, [6400; 3]).is_worth_a_save());
+        let mut of_program = space(401, [6400; 3]);
+        of_program.own.kind = ServiceKind::Program;
+        assert!(of_program.is_worth_a_save());
+    }
+
+    #[test]
     fn save_hurries_if_a_disk_may_be_short() {
         assert_eq!(space(0, [400; 3]).choose_growth(), 2);
         assert_eq!(space(0, [400, 399, 400]).choose_growth(), 1);
@@ -118,7 +146,8 @@ mod tests {
     #[test]
     fn older_claim_saves_first() {
         let beside = |first| {
-            let other = Some(LogClaim { first: LogIndex(first), state_bytes: 50 });
+            let other =
+                Some(LogClaim { first: LogIndex(first), state_bytes: 50, kind: ServiceKind::Program });
             Space { other, ..space(101, [599; 3]) }.needs_early_save()
         };
         assert_eq!([beside(4), beside(5)], [false, true]);
