@@ -128,6 +128,11 @@ pub trait NetStream: io::Read + io::Write {
         false
     }
 
+    /// True: a read would find nothing. This makes no system call, so a socket always answers false.
+    fn is_known_empty(&self) -> bool {
+        false
+    }
+
     /// Closes both directions and ignores errors.
     fn shutdown(&mut self);
 }

@@ -22,8 +22,9 @@ pub fn prefetch_shared<T: ?Sized>(shared: &Arc<T>) {
     prefetch_bytes(start, counts_bytes + size_of_val(&**shared));
 }
 
+/// Like [`prefetch`], for memory to which no reference may exist.
 #[inline]
-fn prefetch_bytes(start: *const u8, bytes: usize) {
+pub fn prefetch_bytes(start: *const u8, bytes: usize) {
     let bytes = bytes.min(BYTES_MAX);
     // The last step reaches the end of a value that doesn't begin at the start of a cache line.
     for at in (0..bytes + CACHE_LINE_BYTES - 1).step_by(CACHE_LINE_BYTES) {

@@ -5,3 +5,10 @@
 
 pub use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 pub use std::sync::{Arc, Mutex};
+
+/// A number that no other running thread has. It is never zero.
+#[inline]
+pub fn current_thread() -> usize {
+    thread_local!(static MARK: u8 = const { 0 });
+    MARK.with(|mark| std::ptr::from_ref(mark).addr())
+}

@@ -22,6 +22,7 @@ use crate::base::limits::{
 use crate::base::settings::BatchLimits;
 
 const EVENTS_AT: usize = EntryHeader::BYTES + EVENTS_FIXED_BYTES;
+const PREPARED_BYTES_MAX: usize = 2048;
 
 const _: () = assert!(EVENTS_AT.is_multiple_of(8), "events are aligned to 8 bytes");
 const _: () = assert!(
@@ -206,7 +207,7 @@ impl BatchAccumulator {
     /// Appends events without checking the limits. `slot` is `None` if the batch doesn't have the producer yet.
     fn append_from(&mut self, now_ns: u64, producer: &ProducerRef<'_>, slot: Option<usize>, events: &[u8]) {
         if self.is_empty() {
-            self.start_entry(now_ns, events.len());
+            self.start_entry(now_ns, events.len() + producer_bytes(producer.name.len()));
         }
         self.last_slot = slot.unwrap_or_else(|| self.add_producer(producer));
         self.append(events);
@@ -280,9 +281,19 @@ impl BatchAccumulator {
         self.first_push_ns = 0;
     }
 
-    fn start_entry(&mut self, now_ns: u64, event_bytes: usize) {
+    /// Allocates and touches the memory of a small next entry, so that its event needn't wait for that.
+    pub fn prepare(&mut self) {
+        if self.buffer.capacity() == 0 && self.capacity_hint <= PREPARED_BYTES_MAX {
+            self.buffer.reserve_exact(self.capacity_hint);
+            self.buffer.resize(self.capacity_hint, 0);
+            self.buffer.clear();
+        }
+    }
+
+    /// `first_bytes` is the size of the first events and their producer. If nothing follows, the buffer needn't shrink.
+    fn start_entry(&mut self, now_ns: u64, first_bytes: usize) {
         self.first_push_ns = now_ns;
-        let least = EVENTS_AT + event_bytes + producer_bytes(PRODUCER_NAME_BYTES_MAX) + TRAILER_BYTES;
+        let least = EVENTS_AT + first_bytes + TRAILER_BYTES;
         self.buffer.reserve_exact(least.max(self.capacity_hint));
         self.buffer.resize(EVENTS_AT, 0);
     }

@@ -69,7 +69,9 @@ pub fn validate_name(name: &str) -> Result<(), EntryError> {
     if name.len() > PRODUCER_NAME_BYTES_MAX {
         return Err(EntryError::Name("is longer than 255 bytes"));
     }
-    if name.chars().any(char::is_control) {
+    // Most names are printable ASCII, which needs no decoding.
+    let is_printable = name.bytes().fold(true, |are_all, byte| are_all & (b' '..=b'~').contains(&byte));
+    if !is_printable && name.chars().any(char::is_control) {
         return Err(EntryError::Name("contains a control character"));
     }
     Ok(())

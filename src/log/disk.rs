@@ -246,7 +246,7 @@ pub trait DiskFile: Send + Sync {
     /// Maps the whole file read-only; `None` on simulated disks.
     fn map(&self) -> Result<Option<Mapping>, DiskError>;
 
-    /// Maps the whole file for writing. Only for a [file in memory](Disk::open_in_memory), where a store can't fail or wait.
+    /// Maps the whole file for writing. `None` on a file system that may need new space for a store, because it copies on write.
     fn map_for_writing(&self) -> Option<MmapRaw> {
         None
     }

@@ -107,6 +107,10 @@ impl Ends {
         !self.staged.is_empty()
     }
 
+    pub fn staged(&self) -> &[Entry] {
+        &self.staged
+    }
+
     pub fn stage(&mut self, entry: Entry) {
         let header = entry.header();
         self.appended = self.appended.after(header);

@@ -97,6 +97,7 @@ impl HotTail {
             let Some(entry) = self.entries.pop_front() else { return };
             self.bytes -= entry.len_bytes() as u64;
             self.first = self.first.next();
+            Entry::prefetch_oldest(&self.entries);
         }
     }
 

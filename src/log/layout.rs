@@ -198,6 +198,8 @@ pub fn parse_free_name(name: &str) -> Option<u64> {
 
 /// The next segment, in preparation.
 pub const SPARE_NAME: &str = "spare";
+/// The mapped tail.
+pub const TAIL_NAME: &str = "tail";
 /// The new copy of a damaged segment during a repair.
 pub const REPAIR_NAME: &str = "mend";
 /// The lock file in the data directory.

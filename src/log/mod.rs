@@ -15,7 +15,7 @@
 //! lock         locked by the process that uses the directory
 //! hard_state   term, vote, unconfirmed tail, pinned incarnations of the peers
 //! addresses    last known IP addresses of the peers' host names
-//! group-0/     segments, checkpoints, and files in preparation
+//! group-0/     segments, checkpoints, the mapped tail, and files in preparation
 //!   topics/    which topics each part of the log contains
 //! ```
 //!
@@ -44,6 +44,7 @@ mod hold;
 mod hot_tail;
 mod identity;
 pub mod layout;
+mod mapped_tail;
 mod page_cache;
 mod published;
 mod purge;
@@ -75,6 +76,7 @@ pub use error::{Corruption, IdentityError, LogError, REPLACE_NODE};
 pub use hard_state::{Pin, StoredHardState};
 pub use hot_tail::HotTail;
 pub use identity::{FORMAT_VERSION, FormatError, Identity, LOST_AND_FOUND, format};
+pub use mapped_tail::MAPPED_TAIL_SINCE;
 pub use memmap2::MmapRaw;
 pub use published::{Point, Published};
 pub use purge::{PurgeRequest, Purged};

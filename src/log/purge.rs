@@ -103,6 +103,11 @@ impl Purge {
         self.request.since > LogIndex::ZERO
     }
 
+    /// Whether entries at this offset can have erased bytes.
+    pub fn covers(&self, offset: Offset) -> bool {
+        offset < self.request.before
+    }
+
     pub fn has_work(&self) -> bool {
         self.finished != self.request
     }

@@ -27,6 +27,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
 const LOCK_RETRY: Duration = Duration::from_millis(5);
 /// Type of a file system in memory, in `statfs`.
 const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+const EXT4_MAGIC: rustix::fs::FsWord = 0xef53;
+const XFS_MAGIC: rustix::fs::FsWord = 0x5846_5342;
 
 const SYNC_FILE_RANGE_WRITE: u32 = 2;
 
@@ -154,7 +156,9 @@ impl DiskFile for RealFile {
     }
 
     fn map_for_writing(&self) -> Option<MmapRaw> {
-        MmapOptions::new().populate().map_raw(&self.file).ok()
+        let kind = rustix::fs::fstatfs(&self.file).ok()?.f_type;
+        let writes_in_place = [TMPFS_MAGIC, EXT4_MAGIC, XFS_MAGIC].contains(&kind);
+        writes_in_place.then(|| MmapOptions::new().populate().map_raw(&self.file).ok())?
     }
 
     fn path(&self) -> &Path {

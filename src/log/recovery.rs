@@ -9,7 +9,9 @@
 //! clean, so a later sync succeeds without writing them (Rebello et al., ATC'20). So with `repair`, the accepted entries
 //! above the watermark are written again, from the verified bytes, and synced. Nothing may count as durable before that.
 //!
-//! That mode also rewrites the newest watermark slot. Without `repair`, this file writes nothing.
+//! Entries of the [mapped tail](super::mapped_tail) count like entries above the watermark, where the last segment lacks them.
+//!
+//! The mode `repair` also rewrites the newest watermark slot. Without `repair`, this file writes nothing.
 //!
 //! A segment *supersedes* all earlier entries from its first index on; *live* segments still belong to the log. A *seal* is the number of
 //! the next segment in a watermark slot. The *commit hint* in a slot is a lower bound of the commit index.
@@ -24,6 +26,7 @@ use super::checkpoint_files::CheckpointFiles;
 use super::disk::{Disk, DiskErrorKind, DiskFile};
 use super::error::{Corruption, LogError};
 use super::layout::{self, BLOCK_BYTES, ENTRIES_POSITION, SegmentHeader, Slot};
+use super::mapped_tail;
 use super::published::Published;
 use super::recovery_rules::{
     Found, HeaderVerdict, Standing, Verdict, decide_entry, decide_header, decide_slots,
@@ -119,6 +122,8 @@ pub(super) struct Survey<F> {
     pub last_log_time_ns: u64,
     pub commit_hint: LogIndex,
     pub report: RecoveryReport,
+    /// The disk can't read the mapped tail, which may have had acknowledged entries.
+    pub has_lost_mapped_tail: bool,
 }
 
 /// A directory to examine, and how.
@@ -131,6 +136,7 @@ pub(super) struct LogDirectory<'a, D> {
     pub repair: bool,
     /// Whether only entries in a checkpoint count as committed.
     pub ignores_commit_hints: bool,
+    pub reads_mapped_tail: bool,
 }
 
 impl<'a, D: Disk> LogDirectory<'a, D> {
@@ -138,7 +144,15 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
     pub fn new(disk: &'a D, data_dir: &Path, options: &LogOptions, cluster_id: ClusterId) -> Self {
         let group_dir = layout::group_dir(data_dir, options.group);
         let group = options.group;
-        Self { disk, group_dir, cluster_id, group, repair: false, ignores_commit_hints: false }
+        Self {
+            disk,
+            group_dir,
+            cluster_id,
+            group,
+            repair: false,
+            ignores_commit_hints: false,
+            reads_mapped_tail: true,
+        }
     }
 
     /// Reads the log and decides where it ends. With `repair`, all accepted entries are durable on return; otherwise it
@@ -176,7 +190,9 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
             true => 0,
             false => first_to_read(live, shown_after, least),
         });
+        let mapped = self.read_mapped_tail()?;
         let mut walk = Walk::new(checkpoint, behind.is_some(), report, commit_hint, visitor);
+        walk.mapped = mapped_tail::parse_entries(mapped.as_deref().unwrap_or_default());
         walk.writes_again = self.repair;
         walk.start_at(live.get(from));
         for (at, current) in live.iter().enumerate() {
@@ -189,13 +205,7 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
             walk.read_segment(current, next.map(|next| next.base_index))?;
         }
 
-        if let Some(last) = live.last().filter(|_| self.repair) {
-            if !last.slot.clean {
-                // The newest watermark may be only in the cache too.
-                last.write_slot(last.slot)?;
-            }
-            last.segment.file().sync_data()?;
-        }
+        live.last().filter(|_| self.repair).map(make_durable).transpose()?;
 
         let Walk { tail, runs, last_log_time_ns, report, .. } = walk;
         let commit_hint = commit_hint.min(tail.id.index);
@@ -210,7 +220,19 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
             last_log_time_ns,
             commit_hint,
             report,
+            has_lost_mapped_tail: mapped.is_none(),
         })
+    }
+
+    /// `None`: the disk has lost the file's bytes. A node can start without them, like after a power loss.
+    fn read_mapped_tail(&self) -> Result<Option<Vec<u8>>, LogError> {
+        if !self.reads_mapped_tail {
+            return Ok(Some(Vec::new()));
+        }
+        match mapped_tail::read_file(self.disk, &self.group_dir) {
+            Err(error) if self.repair && error.kind() == DiskErrorKind::Io => Ok(None),
+            read => Ok(Some(read?)),
+        }
     }
 
     /// Opens the segments of the log, in order. Reads no entries.
@@ -366,6 +388,15 @@ impl<F: DiskFile> FileSet<F> {
     }
 }
 
+/// Syncs the last segment, whose accepted entries were written again.
+fn make_durable<F: DiskFile>(last: &Live<F>) -> Result<(), LogError> {
+    if !last.slot.clean {
+        // The newest watermark may be only in the cache too.
+        last.write_slot(last.slot)?;
+    }
+    Ok(last.segment.file().sync_data()?)
+}
+
 /// Whether the segment's seal matches the next header. Then its end is known without reading its entries.
 fn is_sealed_for<F: DiskFile>(live: &Live<F>, next: &SegmentHeader) -> bool {
     let slot = &live.slot;
@@ -415,6 +446,8 @@ struct Walk<'v> {
     shown_after: LogIndex,
     /// Whether accepted entries above the watermark are written again.
     writes_again: bool,
+    /// The entries of the mapped tail.
+    mapped: Vec<EntryView<'v>>,
     visitor: &'v mut dyn RecoveryVisitor,
 }
 
@@ -449,6 +482,7 @@ impl<'v> Walk<'v> {
             guaranteed_index: guaranteed.id.index,
             shown_after: behind.map_or(LogIndex::ZERO, |stored| stored.guaranteed_tail().id.index),
             writes_again: false,
+            mapped: Vec::new(),
             visitor,
         }
     }
@@ -534,12 +568,7 @@ impl<'v> Walk<'v> {
         let position = self.tail.end_position;
         let (found, what) = match scanner.read(position) {
             Ok(Contents::Entry(view)) if self.tail.is_continued_by(view.header()) => {
-                if self.writes_again && expected.standing == Standing::Unproven {
-                    segment.file().write_at(&[IoSlice::new(view.bytes())], position)?;
-                }
-                self.take(&view, segment);
-                self.check_checkpoint(segment.path())?;
-                return Ok(true);
+                return self.accept(&view, segment, expected).map(|()| true);
             }
             Ok(Contents::Entry(view)) => {
                 (Found::Stale, format!("found {}, which does not continue the log", view.header().id()))
@@ -553,11 +582,35 @@ impl<'v> Walk<'v> {
             Ok(Contents::EndOfFile) => (Found::EndOfFile, "the file ends".to_owned()),
             Err(error) => (Found::Unreadable, error.to_string()),
         };
+        let is_end = expected.standing == Standing::Unproven
+            && !matches!(found, Found::Unreadable | Found::Unsupported);
+        if is_end && let Some(view) = self.find_mapped(segment) {
+            return self.accept(&view, segment, expected).map(|()| true);
+        }
         self.end_segment(segment, scanner, expected, found, what)?;
         Ok(false)
     }
 
-    /// Accepts an entry: advances the tail, updates the segment's sparse index, and calls the visitor.
+    /// The entry of the mapped tail that continues this segment.
+    fn find_mapped<F: DiskFile>(&self, segment: &Segment<F>) -> Option<EntryView<'v>> {
+        let next = self.mapped.iter().find(|entry| self.tail.is_continued_by(entry.header()))?;
+        (self.tail.after(next.header()).end_position <= segment.header().segment_bytes).then_some(*next)
+    }
+
+    fn accept<F: DiskFile>(
+        &mut self,
+        view: &EntryView<'_>,
+        segment: &Segment<F>,
+        expected: &Expected<'_>,
+    ) -> Result<(), LogError> {
+        if self.writes_again && expected.standing == Standing::Unproven {
+            segment.file().write_at(&[IoSlice::new(view.bytes())], self.tail.end_position)?;
+        }
+        self.take(view, segment);
+        self.check_checkpoint(segment.path())
+    }
+
+    /// Advances the tail, updates the segment's sparse index, and calls the visitor.
     fn take<F: DiskFile>(&mut self, view: &EntryView<'_>, segment: &Segment<F>) {
         let header = view.header();
         segment.note(header, self.tail.end_position);

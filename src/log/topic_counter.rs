@@ -4,6 +4,7 @@
 //! are many topics. The reader then counts them [from the file](super::topics).
 
 use super::layout::SegmentHeader;
+use super::scanner::Tail;
 use crate::entry::{Entry, EntryHeader, EntryView, Place, TopicCounts};
 
 /// About 1,500 topics. A larger table would leave the processor's cache, and so delay the writes.
@@ -50,6 +51,14 @@ pub(super) struct TopicCounter {
 }
 
 impl TopicCounter {
+    /// For a log that was opened, and continues in this segment after `end`. A new log needs no read of its first segment.
+    pub fn after(segment: &SegmentHeader, end: &Tail) -> Self {
+        let start = Place::before(segment);
+        let end = Place { index: end.id.index.next(), offset: end.next_offset, chain: end.chain };
+        let has_no_events = start.offset == end.offset;
+        Self { part: has_no_events.then(|| CountedPart { end, ..CountedPart::new(start) }) }
+    }
+
     pub fn add_entry(&mut self, entry: &Entry) {
         let Some(part) = &mut self.part else { return };
         if part.end != Place::before_entry(entry.header()) || part.counts.encoded_bytes() > ROWS_BYTES_MAX {

@@ -391,6 +391,10 @@ impl NetStream for MioStream {
         matches!(self.stream, Socket::SharedMemory(_))
     }
 
+    fn is_known_empty(&self) -> bool {
+        self.tls.is_none() && matches!(&self.stream, Socket::SharedMemory(channel) if channel.is_empty())
+    }
+
     fn shutdown(&mut self) {
         self.cancel_invitation();
         // The connection may already be closed. Dropping the stream closes the descriptor.

@@ -159,7 +159,12 @@ impl<B: AsRef<[u8]>> OutQueue<B> {
     }
 
     fn write_once(&self, stream: &mut impl Write) -> io::Result<usize> {
-        let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+        // Filling the long array would take a noticeable part of a small write.
+        let slices: &mut [IoSlice<'_>] = if self.parts.len() <= 2 {
+            &mut [IoSlice::new(&[]); 2]
+        } else {
+            &mut [IoSlice::new(&[]); SLICES_MAX]
+        };
         let mut owned = &self.owned[self.owned_start..];
         let mut count = 0;
         for (slice, part) in slices.iter_mut().zip(&self.parts) {

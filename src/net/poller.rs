@@ -13,7 +13,13 @@ use mio::{Events, Poll, Registry};
 
 use super::mio_net::{AgentReadiness, AgentToken, MioNet};
 use super::shared_memory::ChannelSet;
+use crate::base::clock::NS_PER_MS;
 use crate::base::net::Readiness;
+
+/// Sockets without an event for this long are quiet. The heartbeats of peers come more often.
+const QUIET_AFTER_NS: u64 = 200 * NS_PER_MS;
+/// While a thread has channels, it polls quiet sockets only this often. Bytes in shared memory would wait for each poll.
+const QUIET_POLL_EVERY_NS: u64 = 20_000;
 
 /// Its functions pass each event to `report`, with the slot of the event's agent.
 pub struct Poller {
@@ -22,13 +28,23 @@ pub struct Poller {
     channels: Arc<ChannelSet>,
     /// The last `look` has reported only shared memory, so the next `look` must poll the sockets.
     has_skipped_sockets: bool,
+    /// When `look_in_loop` has last polled the sockets, and when it has last found an event there.
+    polled_ns: u64,
+    socket_event_ns: u64,
 }
 
 impl Poller {
     /// One call reports at most `events_max` sockets.
     pub fn new(events_max: usize) -> io::Result<Self> {
         let events = Events::with_capacity(events_max);
-        Ok(Self { poll: Poll::new()?, events, channels: Arc::default(), has_skipped_sockets: false })
+        Ok(Self {
+            poll: Poll::new()?,
+            events,
+            channels: Arc::default(),
+            has_skipped_sockets: false,
+            polled_ns: 0,
+            socket_event_ns: 0,
+        })
     }
 
     /// For wakers and timers.
@@ -46,6 +62,24 @@ impl Poller {
         // Bytes in shared memory shouldn't wait for a system call. But the sockets get at least every second look.
         self.has_skipped_sockets = !self.has_skipped_sockets && self.look_at_channels(report);
         if self.has_skipped_sockets { Ok(()) } else { self.poll(Duration::ZERO, report) }
+    }
+
+    /// Like [`Self::look`], for a thread that looks again at once. It rarely makes a system call while only shared memory is in use.
+    pub fn look_in_loop(&mut self, now_ns: u64, report: &mut impl FnMut(u32, Readiness)) -> io::Result<()> {
+        let is_quiet = now_ns.saturating_sub(self.socket_event_ns) >= QUIET_AFTER_NS;
+        if is_quiet
+            && now_ns.saturating_sub(self.polled_ns) < QUIET_POLL_EVERY_NS
+            && !self.channels.is_empty()
+        {
+            self.look_at_channels(report);
+            return Ok(());
+        }
+        self.look(report)?;
+        if !self.has_skipped_sockets {
+            self.polled_ns = now_ns;
+            self.socket_event_ns = if self.events.is_empty() { self.socket_event_ns } else { now_ns };
+        }
+        Ok(())
     }
 
     /// Sleeps until there is an event, for at most `timeout`.

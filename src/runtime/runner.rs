@@ -26,8 +26,6 @@ use crate::net::{MioNet, Poller};
 
 /// The longest sleep, in case a wake-up is lost.
 const SLEEP_MAX_NS: u64 = 500 * NS_PER_MS;
-/// After a shorter wait, the thread counts as busy: something had arrived already.
-const WAIT_MIN_NS: u64 = 10_000;
 /// The longest sleep while an agent waits for space in a full ring. Nobody wakes the thread when the ring has space.
 const STALLED_SLEEP_NS: u64 = NS_PER_MS;
 /// A thread that doesn't sleep runs all agents this often. Changes of shared values, such as the control flags, notify no agent.
@@ -74,9 +72,9 @@ pub(super) struct Runner {
     has_skipped_poll: bool,
 }
 
-/// Decides after each pass whether to end the run, for example so that `node` can write entries (`shared.rs`). Its argument says whether
-/// the thread had waited for work before this turn.
-type EndCheck<'a> = &'a mut dyn FnMut(bool) -> bool;
+/// Decides after each pass whether to end the run, for example so that `node` can write entries (`shared.rs`). Its argument says how
+/// long the thread had waited for work before this turn, in nanoseconds.
+type EndCheck<'a> = &'a mut dyn FnMut(u64) -> bool;
 
 impl Runner {
     /// `has_own_core`: no other thread of the node needs the core of this one.
@@ -110,6 +108,11 @@ impl Runner {
     /// `wake` must come from [`WakeHandle::for_one_consumer`] of this runner.
     pub(super) fn add_agent(&mut self, agent: Box<dyn Agent + Send>, wake: WakeHandle) {
         self.agents.push(AgentSlot { agent, readiness: Vec::new(), wake, has_worked: false });
+    }
+
+    /// Call this once, on the thread that usually runs the agents.
+    pub(super) fn claim_agents(&self) {
+        self.agents.iter().for_each(|slot| slot.wake.claim());
     }
 
     /// Runs the agents until `should_end`. If the node stops first, closes them and returns false.
@@ -172,7 +175,7 @@ impl Runner {
         if !self.has_sockets {
             return Ok(());
         }
-        ignore_signal(self.poll.look(&mut pass_to(&mut self.agents)))
+        ignore_signal(self.poll.look_in_loop(self.now_ns, &mut pass_to(&mut self.agents)))
     }
 
     fn wait(&mut self, timeout: Duration) -> io::Result<()> {
@@ -208,7 +211,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn step(&mut self) -> io::Result<()> {
-        self.turn(Pass::Busy);
+        let has_worked = self.turn(Pass::Busy);
         // The caller ends a run to write entries, and that write should not wait for a poll. But the poll is never skipped twice in a row,
         // or no socket would be read while each turn ends the run.
         self.runner.has_skipped_poll = self.has_ended && !self.runner.has_skipped_poll;
@@ -216,6 +219,7 @@ impl Run<'_> {
             return if self.runner.has_skipped_poll { Ok(()) } else { self.runner.poll_sockets() };
         }
         match self.runner.idle.next_step(self.runner.now_ns) {
+            Step::Again if has_worked => {}
             Step::Again => std::hint::spin_loop(),
             Step::Yield => std::thread::yield_now(),
             // `sleep` calls `look` and then `wait` below. It returns `None` if `look` has found work.
@@ -228,17 +232,17 @@ impl Run<'_> {
     fn turn(&mut self, first: Pass) -> bool {
         let runner = &mut *self.runner;
         runner.now_ns = OsClock.now_ns();
-        let has_waited = runner.idle.idle_ns(runner.now_ns) >= WAIT_MIN_NS;
+        let idle_ns = runner.idle.idle_ns(runner.now_ns);
         let pass = if runner.now_ns >= runner.all_due_ns { Pass::All } else { first };
         let mut has_worked = runner.run_agents(pass);
-        self.has_ended |= (self.should_end)(has_waited);
+        self.has_ended |= (self.should_end)(idle_ns);
         for _ in 1..PASSES_MAX {
             if self.has_ended || !runner.has_notified_agent() || runner.control.is_stopped() {
                 break;
             }
             runner.now_ns = OsClock.now_ns();
             has_worked |= runner.run_agents(Pass::OnlyInput);
-            self.has_ended = (self.should_end)(has_waited);
+            self.has_ended = (self.should_end)(idle_ns);
         }
         runner.idle.note_turn(has_worked, runner.now_ns);
         has_worked
@@ -258,7 +262,7 @@ impl Sleeper for Run<'_> {
         if has_worked && !self.has_ended {
             has_worked = self.turn(Pass::All);
         }
-        has_worked || self.has_ended || self.runner.control.is_stopped()
+        has_worked || self.has_ended || self.runner.has_notified_agent() || self.runner.control.is_stopped()
     }
 
     fn wait(&mut self) -> io::Result<()> {

@@ -5,6 +5,7 @@
 //! `node` may write, and [`Takeover`] lets `log-writer` run the agents of `node` while such a write hangs. This file only runs the agents;
 //! `topology.rs` creates the threads.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use super::clock::OsClock;
@@ -24,6 +25,11 @@ use crate::metrics::{Counter, Counters};
 const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The limit if `node` spins while `log-writer` sleeps. The two may share a core, and then passing entries on gains nothing.
 const SPINNING_INLINE_BYTES_MAX: usize = 1 << 20;
+
+/// After a shorter wait, `node` counts as busy: something had arrived already.
+const WAIT_MIN_NS: u64 = 10_000;
+/// After this time without work, `node` writes the entries of the mapped tail. The next event of a busy client comes earlier, also over TCP.
+const LATER_WRITE_AFTER_NS: u64 = 20_000;
 
 type Shared<D> = Arc<Takeover<Runner, LogWriter<D, OsClock>>>;
 
@@ -77,22 +83,28 @@ pub(super) fn share_writer<D: Disk + 'static>(
 }
 
 fn run_node<D: Disk>(shared: &Shared<D>, commands: &WakeHandle, policy: InlinePolicy) {
-    let mut wants_to_write = |has_waited: bool| {
+    commands.claim();
+    shared.with_agents(|runner| runner.claim_agents());
+    let has_entries_in_tail = Cell::new(false);
+    let mut wants_to_write = |idle_ns: u64| {
         let has_commands = commands.take_notification();
-        let may_write = if has_waited { policy.when_idle } else { policy.when_busy };
+        let may_write = if idle_ns >= WAIT_MIN_NS { policy.when_idle } else { policy.when_busy };
         if has_commands && !may_write {
             shared.wake_writer();
         }
-        has_commands && may_write
+        (has_commands && may_write) || (has_entries_in_tail.get() && idle_ns >= LATER_WRITE_AFTER_NS)
     };
     // `Some(true)`: commands wait for the log writer. `Some(false)`: the node stops. `None`: the other thread has panicked.
     while shared.with_agents(|runner| runner.run_until(&mut wants_to_write)) == Some(true) {
         let now_ns = OsClock.now_ns();
-        shared.write_or_wake(
-            now_ns,
-            |writer| writer.can_write_inline(policy.bytes_max, now_ns),
-            |writer| writer.write_inline(policy.bytes_max, now_ns),
-        );
+        let write = |writer: &mut LogWriter<D, OsClock>| {
+            let is_turn_due = writer.write_inline(policy.bytes_max, now_ns);
+            has_entries_in_tail.set(writer.store().has_entries_in_tail());
+            is_turn_due
+        };
+        // If `node` can't write, `log-writer` takes over the entries of the tail too.
+        has_entries_in_tail.set(false);
+        shared.write_or_wake(now_ns, |writer| writer.can_write_inline(policy.bytes_max, now_ns), write);
     }
 }
 

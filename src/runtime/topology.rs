@@ -497,6 +497,9 @@ fn place_agents<D: Disk + Clone + 'static>(
         limits = limits.with_short_steps();
         store.slice_writeback();
     }
+    if threads.settings.idle != IdleStrategy::Park && plan.commands.is_some() {
+        store.want_mapped_tail();
+    }
     let (disk, dir) = store.place();
     let archive =
         Archive::new(disk, &dir, ArchiveLimits { step_bytes: limits.step_bytes, ..ArchiveLimits::default() });

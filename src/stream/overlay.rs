@@ -232,6 +232,14 @@ impl Overlay {
         }
     }
 
+    /// Empties an overlay that has no entry, and keeps its memory.
+    pub(super) fn drop_staged(&mut self) {
+        assert!(self.log_state.is_none(), "all earlier entries must be applied");
+        while self.producers.pop_first().is_some() {}
+        self.staged.clear();
+        self.ids = PendingIds::default();
+    }
+
     /// Clears the staged events. The appended entry must contain exactly these events.
     pub(super) fn end_staging(&mut self, mut appended: impl Iterator<Item = (ProducerId, Run)>) {
         if self.staged.is_empty() {

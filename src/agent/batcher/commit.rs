@@ -32,11 +32,7 @@ impl<C: Clock> Batcher<C> {
             }
             let producers = self.publishing.producers();
             self.services.iter_mut().for_each(|it| it.note_applied(&entry, producers, &self.cx));
-            // Parts of a snapshot would displace the recent events that delivery keeps in memory.
-            if entry.header().kind != EntryKind::ServiceState {
-                // When the ring is full, delivery reads the entry from the log instead.
-                let _ = self.cx.rings.to_delivery.push(DeliveryNotice::Committed(entry));
-            }
+            self.deliver(index);
         }
 
         let applied = self.cx.log.applied();
@@ -45,6 +41,17 @@ impl<C: Clock> Batcher<C> {
         self.services.iter_mut().for_each(Services::wake);
         let producers_max = self.members.configurations().newest().producers_max;
         self.publishing.reply_to_clients(commit, producers_max, &mut self.cx);
+    }
+
+    /// Passes a committed entry to delivery, unless a short turn has done that.
+    pub(super) fn deliver(&mut self, index: LogIndex) {
+        let is_new = std::mem::replace(&mut self.delivered, index) != index;
+        // Parts of a snapshot would displace the recent events that delivery keeps in memory.
+        let is_wanted = |entry: &&Entry| is_new && entry.header().kind != EntryKind::ServiceState;
+        if let Some(entry) = self.cx.log.entries().get(index).filter(is_wanted) {
+            // When the ring is full, delivery reads the entry from the log instead.
+            let _ = self.cx.rings.to_delivery.push(DeliveryNotice::Committed(entry.clone()));
+        }
     }
 
     fn apply(&mut self, entry: &Entry) {

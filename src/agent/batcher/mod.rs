@@ -40,6 +40,7 @@ mod retention;
 mod run_service;
 mod service;
 mod settings;
+mod short_turn;
 mod start;
 mod status;
 mod tables;
@@ -72,15 +73,17 @@ use self::publishing::Publishing;
 use self::retention::log_start::Retention;
 use self::retention::voter_settings::{VoterLink, VoterSettings, judge_voter};
 use self::service::Services;
+use self::short_turn::Turn;
 use self::status::gauges::Gauges;
 use self::status::stages::FlushClock;
 use self::status::write_times::WindowEnd;
 use super::Agent;
-use super::rings::commands::LogEvent;
+use super::rings::commands::{LogCommand, LogEvent};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
 use crate::base::net::Readiness;
 use crate::entry::{Durability, LogStart, encode_noop, encode_trim};
+use crate::log::MAPPED_TAIL_SINCE;
 use crate::protocol::peer::Report;
 use crate::raft::{Progress, Raft};
 use crate::stream::Producers;
@@ -112,6 +115,10 @@ pub struct Batcher<C> {
     leader_watch: LeaderWatch,
     /// Whether this node was the leader when the Raft core last reported a change of its role.
     was_leader: bool,
+    last_turn: Turn,
+    /// The last entry that was passed to delivery.
+    delivered: LogIndex,
+    has_allowed_mapped_tail: bool,
     /// When clients learn that there is no leader, unless one is elected before.
     announcement_due_ns: Option<u64>,
     transfer: LeadershipTransfer,
@@ -130,6 +137,11 @@ impl<C: Clock> Agent for Batcher<C> {
 
     fn do_work(&mut self, now_ns: u64, _readiness: &[Readiness]) -> usize {
         self.start_turn(now_ns);
+        let short_work = self.try_short_turn();
+        if short_work > 0 {
+            return short_work;
+        }
+        self.publishing.finish_short_turn(&self.cx);
         let mut work = self.cx.flush_backlogs();
         work += self.receive_from_log_writer();
         // A flushed vote can make this node the leader. It appends its first entry before it handles what peers have sent.
@@ -171,15 +183,15 @@ impl<C: Clock> Agent for Batcher<C> {
         self.peers.report_subscribers(&self.cx);
         self.set_readable();
         self.answer_window_ends();
-        // A report of the log writer needs to wake this thread only if the batcher waits for the disk.
-        let is_awaited = self.cx.raft.awaits_own_disk() || !self.cx.is_writer_fast_enough();
-        self.cx.rings.commit_tail.await_disk(is_awaited);
+        self.allow_mapped_tail();
+        self.await_disk();
 
         self.cx.log.trim_memory(work == 0);
         work += self.encode_checkpoints();
         self.finish_drain();
         // This also sends the periodic reports to the peers, and starts the archive's work of each second.
         self.update_gauges();
+        self.publishing.prepare_batch(&self.cx);
         work
     }
 
@@ -230,24 +242,48 @@ impl<C: Clock> Batcher<C> {
         let mut work = 0;
         while let Some(event) = self.cx.rings.from_writer.pop() {
             work += 1;
-            match event {
-                LogEvent::Progress { generation, written, flushed } => {
-                    self.disk_watch.note_progress(self.cx.now_ns);
-                    self.log_written(generation, written, flushed);
-                }
-                LogEvent::HardStateFlushed { write_id } => {
-                    self.disk_watch.note_progress(self.cx.now_ns);
-                    self.members.hard_state_flushed(write_id, &mut self.cx);
-                }
-                LogEvent::SegmentStarted(mark) => self.retention.add_segment(mark),
-                LogEvent::CheckpointWritten | LogEvent::CheckpointRefused => {
-                    self.retention.checkpoints.allow_next()
-                }
-                LogEvent::Refusal(refusal) => self.disk_watch.set_refusal(refusal),
-                LogEvent::ReserveRefusal(refusal) => self.note_reserve(refusal),
-            }
+            self.take_log_event(event);
         }
         work
+    }
+
+    fn take_log_event(&mut self, event: LogEvent) {
+        match event {
+            LogEvent::Progress { generation, written, flushed } => {
+                self.log_written(generation, written, flushed)
+            }
+            LogEvent::InTail { generation, last } => self.log_stable(generation, last),
+            LogEvent::HardStateFlushed { write_id } => {
+                self.disk_watch.note_progress(self.cx.now_ns);
+                self.members.hard_state_flushed(write_id, &mut self.cx);
+            }
+            LogEvent::SegmentStarted(mark) => self.retention.add_segment(mark),
+            LogEvent::CheckpointWritten | LogEvent::CheckpointRefused => {
+                self.retention.checkpoints.allow_next()
+            }
+            LogEvent::Refusal(refusal) => self.disk_watch.set_refusal(refusal),
+            LogEvent::ReserveRefusal(refusal) => self.note_reserve(refusal),
+        }
+    }
+
+    /// A report of the log writer needs to wake this thread only if the batcher or a reader waits for the disk.
+    fn await_disk(&self) {
+        let is_awaited = self.cx.log.written() < self.cx.raft.stable_index()
+            || self.cx.raft.awaits_own_disk()
+            || !self.cx.is_writer_fast_enough();
+        self.cx.rings.commit_tail.await_disk(is_awaited);
+    }
+
+    fn allow_mapped_tail(&mut self) {
+        let configurations = self.members.configurations();
+        if !self.has_allowed_mapped_tail
+            && configurations.newest().durability == Durability::Memory
+            && configurations.newest().cluster_version >= MAPPED_TAIL_SINCE
+            && configurations.index() <= self.cx.log.applied().index
+        {
+            self.has_allowed_mapped_tail = true;
+            self.cx.send_to_writer(LogCommand::AllowMappedTail);
+        }
     }
 
     fn log_written(&mut self, generation: u64, written: LogIndex, flushed: LogIndex) {
@@ -259,6 +295,11 @@ impl<C: Clock> Batcher<C> {
             Durability::Disk => flushed,
             Durability::Memory => written,
         };
+        self.log_stable(generation, stable);
+    }
+
+    fn log_stable(&mut self, generation: u64, stable: LogIndex) {
+        self.disk_watch.note_progress(self.cx.now_ns);
         // The Raft core checks the generation itself. This report can commit entries.
         self.cx.raft.log_stable(generation, stable);
         // No network is involved. So if this report commits a batch, `u64::MAX` lets the whole wait count as flush time.

@@ -14,7 +14,9 @@ use crate::raft::{FinishedRead, HardStateWrite, LogOp, Message, Role};
 
 impl<C: Clock> Batcher<C> {
     pub(super) fn handle_ready(&mut self) {
-        self.handle_ready_with(Vec::new());
+        if self.cx.raft.has_ready() {
+            self.handle_ready_with(Vec::new());
+        }
     }
 
     /// Carries out what the core wants done, until it wants nothing more. `received` are the entries of the Append message

@@ -40,15 +40,23 @@ impl<C: Clock> Batcher<C> {
             work += 1;
             self.take_request(request);
         }
-        while work < limit && self.publishing.has_capacity(&self.cx) && self.has_space_for_events() {
-            // A partly taken frame comes before the next request, so events keep their order.
-            if !self.publishing.resume_events(&mut self.cx) {
-                let Some(request) = self.cx.rings.from_dispatcher.pop() else { break };
-                self.take_request(request);
-            }
+        while work < limit && self.take_publishers_request() {
             work += 1;
         }
         work
+    }
+
+    /// False: there is no request, or no capacity.
+    pub(super) fn take_publishers_request(&mut self) -> bool {
+        if !self.publishing.has_capacity(&self.cx) || !self.has_space_for_events() {
+            return false;
+        }
+        // A partly taken frame comes before the next request, so events keep their order.
+        if !self.publishing.resume_events(&mut self.cx) {
+            let Some(request) = self.cx.rings.from_dispatcher.pop() else { return false };
+            self.take_request(request);
+        }
+        true
     }
 
     fn take_request(&mut self, request: BatcherRequest) {
@@ -166,7 +174,7 @@ impl<C: Clock> Batcher<C> {
             }
             ClientMessage::ChangeIds { change, .. } => self.change_ids(to, change),
             ClientMessage::ListIds { .. } => self.list_ids(to, limited),
-            ClientMessage::OffsetAt { unix_ns, .. } => self.start_time_search(to, unix_ns),
+            ClientMessage::OffsetAt { unix_ns, .. } => self.await_time_search(to, unix_ns),
             ClientMessage::WindowEnd { unix_ns, .. } => self.await_window_end(to, unix_ns),
             ClientMessage::ChangeArchive { change, .. } => self.change_archive(to, change),
             ClientMessage::GetBinding { name, .. } => publishing.describe_binding(to, name, cx),

@@ -65,6 +65,21 @@ pub struct BatcherStart {
     pub random: u64,
 }
 
+/// Shows the recovered state to the other agents.
+fn publish_start(
+    rings: &BatcherRings,
+    committed: &Configuration,
+    raft: &Raft,
+    applied: LogPosition,
+    log_start: LogStart,
+) {
+    rings.archive_rules.set_history(&committed.history);
+    rings.archive_rules.set(&committed.archive);
+    rings.terms.follow(raft.log(), applied.index);
+    rings.commit_tail.set_committed(applied.index.0, applied.last_offset().0);
+    rings.commit_tail.set_log_start(log_start.offset.0);
+}
+
 impl<C: Clock> Batcher<C> {
     /// A batcher that continues from the recovered state.
     pub fn new(
@@ -87,11 +102,7 @@ impl<C: Clock> Batcher<C> {
         show_settings(&settings.retention, counters);
         let raft = Raft::new(core, start.restored);
         let committed = configurations.committed();
-        rings.archive_rules.set_history(&committed.history);
-        rings.archive_rules.set(&committed.archive);
-        rings.terms.follow(raft.log(), start.applied.index);
-        rings.commit_tail.set_committed(start.applied.index.0, start.applied.last_offset().0);
-        rings.commit_tail.set_log_start(start.log_start.offset.0);
+        publish_start(&rings, &committed, &raft, start.applied, start.log_start);
         Self {
             raft_timeouts: RaftTimeouts::new(settings.election, settings.seed),
             flush_clock: FlushClock::default(),
@@ -118,6 +129,9 @@ impl<C: Clock> Batcher<C> {
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),
             leader_watch: LeaderWatch::default(),
             was_leader: false,
+            last_turn: super::Turn::Whole,
+            delivered: start.applied.index,
+            has_allowed_mapped_tail: false,
             announcement_due_ns: None,
             transfer: LeadershipTransfer::default(),
             services: ServiceKind::ALL.map(|kind| Services::new(kind, settings.limits.service, counters)),

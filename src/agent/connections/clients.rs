@@ -26,12 +26,15 @@ pub(in super::super) struct Client<S, T> {
     pub state: T,
 }
 
+/// A client is large, and each turn moves it out of its table and back.
+type Boxed<N, T> = Box<Client<<N as Net>::Stream, T>>;
+
 /// An agent takes a client out of the table to serve it, and then puts it back or closes it.
 pub(in super::super) struct Clients<N: Net, T> {
     net: N,
     greeter: ClientGreeter,
     /// `None` is a free slot, or a client that the agent has taken out. Only the slots in `free` are reused.
-    slots: Vec<Option<Client<N::Stream, T>>>,
+    slots: Vec<Option<Boxed<N, T>>>,
     free: Vec<u32>,
     /// The generation of the last accepted client.
     generation: u32,
@@ -53,7 +56,7 @@ impl<N: Net, T: Default> Clients<N, T> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Client<N::Stream, T>> {
-        self.slots.iter().flatten()
+        self.slots.iter().flatten().map(Box::as_ref)
     }
 
     /// Takes a client over from the conductor, and returns its slot. `None`: it was closed.
@@ -73,7 +76,7 @@ impl<N: Net, T: Default> Clients<N, T> {
         }
         self.generation = self.generation.wrapping_add(1);
         let id = ConnectionId { slot, generation: self.generation };
-        self.put_back(Client {
+        self.put_back(Box::new(Client {
             id,
             connection,
             user,
@@ -81,12 +84,12 @@ impl<N: Net, T: Default> Clients<N, T> {
             protocol,
             is_closing: false,
             state: T::default(),
-        });
+        }));
         Some(slot)
     }
 
     pub fn in_slot(&mut self, slot: u32) -> Option<&mut Client<N::Stream, T>> {
-        self.slots.get_mut(slot as usize)?.as_mut()
+        self.slots.get_mut(slot as usize)?.as_deref_mut()
     }
 
     /// `None` if that connection is closed.
@@ -99,28 +102,28 @@ impl<N: Net, T: Default> Clients<N, T> {
         self.in_slot(event.token.0).map(|client| client.connection.note(event)).is_some()
     }
 
-    pub fn take(&mut self, slot: u32) -> Option<Client<N::Stream, T>> {
+    pub fn take(&mut self, slot: u32) -> Option<Boxed<N, T>> {
         self.slots[slot as usize].take()
     }
 
-    pub fn put_back(&mut self, client: Client<N::Stream, T>) {
+    pub fn put_back(&mut self, client: Boxed<N, T>) {
         let slot = client.id.slot as usize;
         self.slots[slot] = Some(client);
     }
 
     /// Takes the clients whose permissions have changed. After the caller has closed them, they connect again.
-    pub fn take_changed(&mut self) -> Vec<Client<N::Stream, T>> {
+    pub fn take_changed(&mut self) -> Vec<Boxed<N, T>> {
         if !self.greeter.has_access_changed() {
             return Vec::new();
         }
         let access = self.greeter.access();
         let has_changed =
-            |client: &mut Client<N::Stream, T>| access.has_changed(&client.user, &client.connection.stream);
+            |client: &mut Boxed<N, T>| access.has_changed(&client.user, &client.connection.stream);
         self.slots.iter_mut().filter_map(|slot| slot.take_if(has_changed)).collect()
     }
 
     /// Takes all publishers and subscribers.
-    pub fn take_all_but_control(&mut self) -> Vec<Client<N::Stream, T>> {
+    pub fn take_all_but_control(&mut self) -> Vec<Boxed<N, T>> {
         self.slots
             .iter_mut()
             .filter_map(|slot| slot.take_if(|client| client.purpose != Purpose::Control))
@@ -137,7 +140,7 @@ impl<N: Net, T: Default> Clients<N, T> {
     }
 
     /// Closes a client that was taken, and returns its state.
-    pub fn close(&mut self, mut client: Client<N::Stream, T>) -> T {
+    pub fn close(&mut self, mut client: Boxed<N, T>) -> T {
         let _ = self.net.deregister(&mut client.connection.stream);
         client.connection.stream.shutdown();
         if client.protocol == Protocol::Previous {

@@ -13,7 +13,7 @@ use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::entry::Entry;
 use crate::net::{InBuffer, OutQueue, ReadUntil};
-use crate::protocol::frame::{Frame, FrameError, FrameHeader, Protocol, split_frame_within};
+use crate::protocol::frame::{Checksum, Frame, FrameError, FrameHeader, Protocol, split_frame_with};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadResult {
@@ -80,6 +80,11 @@ impl<S: NetStream> Connection<S> {
         }
     }
 
+    /// False: [`Self::read`] would neither read nor report anything.
+    pub const fn needs_read(&self) -> bool {
+        self.readable || self.ended
+    }
+
     /// Reads about `budget` bytes at most. After the end of the stream or an error, every further call returns
     /// `closed`.
     pub fn read(&mut self, budget: usize) -> io::Result<ReadResult> {
@@ -127,7 +132,8 @@ impl<S: NetStream> Connection<S> {
         if self.complete_frame_bytes(FRAME_BYTES_MAX)?.is_none() {
             return Ok(None);
         }
-        let split = split_frame_within(self.inbox.unread(), FRAME_BYTES_MAX)?;
+        let checksum = Checksum::to_verify(self.stream.uses_shared_memory());
+        let split = split_frame_with(self.inbox.unread(), FRAME_BYTES_MAX, checksum)?;
         if let Some((frame, _)) = &split {
             frame.check_group(group)?;
         }

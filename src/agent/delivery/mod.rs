@@ -273,7 +273,7 @@ impl<N: Net> Delivery<N> {
             > self.limits.outbox_bytes_limit + FRAME_BYTES_MAX + (1 << 20)
     }
 
-    fn close(&mut self, subscriber: Subscriber<N::Stream>) {
+    fn close(&mut self, subscriber: Box<Subscriber<N::Stream>>) {
         self.clients.close(subscriber);
         self.rings.subscribers.leave();
     }

@@ -41,6 +41,7 @@ impl Window {
         while self.bytes > bytes && self.entries.len() > 1 {
             if let Some(old) = self.entries.pop_front() {
                 self.bytes -= old.len_bytes();
+                Entry::prefetch_oldest(&self.entries);
             }
         }
     }
@@ -51,7 +52,13 @@ impl Window {
         if offset < first.header().base_offset {
             return None;
         }
-        let place = self.entries.partition_point(|entry| entry.header().next_offset() <= offset);
+        // Most subscribers want the newest entry. A search would read a dozen entries that are in no CPU cache.
+        let newest = self.entries.back()?.header();
+        let place = if offset >= newest.base_offset {
+            self.entries.len() - usize::from(offset < newest.next_offset())
+        } else {
+            self.entries.partition_point(|entry| entry.header().next_offset() <= offset)
+        };
         (place < self.entries.len()).then(|| self.entries.range(place..))
     }
 }

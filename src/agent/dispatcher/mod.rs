@@ -41,6 +41,7 @@ use crate::protocol::client::{
     AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Opening, Publish, PublishAck, PublishError,
     PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram,
 };
+use crate::protocol::frame::Checksum;
 
 #[derive(Clone, Copy, Debug)]
 pub struct DispatcherLimits {
@@ -391,6 +392,9 @@ impl<N: Net> Dispatcher<N> {
     }
 
     fn serve_active(&mut self) -> usize {
+        if self.active.is_empty() {
+            return 0;
+        }
         let mut slots = std::mem::take(&mut self.active);
         slots.sort_unstable();
         slots.dedup();
@@ -411,7 +415,11 @@ impl<N: Net> Dispatcher<N> {
         let mut work = 0;
         let mut must_close = false;
         // Complete frames are handled first. While the batcher shares the inbox's memory, a read would have to copy those frames.
-        if !client.is_closing && self.may_read(&client) && !has_complete_frame(&mut client) {
+        if !client.is_closing
+            && client.connection.needs_read()
+            && self.may_read(&client)
+            && !has_complete_frame(&mut client)
+        {
             match client.connection.read(self.limits.read_budget) {
                 Ok(result) => {
                     work += result.bytes;
@@ -473,7 +481,7 @@ impl<N: Net> Dispatcher<N> {
         }
     }
 
-    fn close(&mut self, client: Client<N::Stream>) {
+    fn close(&mut self, client: Box<Client<N::Stream>>) {
         let connection = client.id;
         let purpose = client.purpose;
         let ClientState { mut uncommitted, mut outputs, consumers, .. } = self.clients.close(client);
@@ -493,9 +501,15 @@ impl<N: Net> Dispatcher<N> {
     }
 
     fn handle_frames(&mut self, client: &mut Client<N::Stream>) -> Result<usize, String> {
+        if client.connection.inbox.is_empty() {
+            return Ok(0);
+        }
         let mut frames = 0;
         let received = client.connection.inbox.share_unread();
-        while frames < self.limits.frames_limit && self.may_read(client) {
+        while frames < self.limits.frames_limit
+            && !client.connection.inbox.is_empty()
+            && self.may_read(client)
+        {
             let next = self.clients.greeter().next_message(
                 &mut client.connection,
                 &mut client.user,
@@ -740,7 +754,8 @@ fn push_run(runs: &mut Vec<AckRun>, run: AckRun) {
 fn flush_runs<S: NetStream>(client: &mut Client<S>, group: GroupId, durability: Durability) {
     for runs in client.state.runs.chunks(crate::protocol::client::ACK_RUNS_MAX) {
         let ack = PublishAck { durability, runs: List::from_slice(runs) };
-        client.connection.outbox.push_with(|out| ServerMessage::PublishAck(ack).encode(group, out));
+        let checksum = Checksum::to_send(client.protocol, client.connection.stream.uses_shared_memory());
+        client.connection.outbox.push_with(|out| ack.encode(group, checksum, out));
     }
     client.state.runs.clear();
 }

@@ -504,6 +504,8 @@ pub enum LogCommand {
     FreeSpace,
     /// Start a new segment before the next entry.
     EndSegment,
+    /// The cluster has durability `memory`, and its committed version knows the mapped tail.
+    AllowMappedTail,
     /// Remove the copies of erased events from recycled files.
     Purge(PurgeRequest),
     /// Set disk space aside for the archive, or release it.
@@ -532,6 +534,8 @@ pub enum LogEvent {
         /// Last index on the disk.
         flushed: LogIndex,
     },
+    /// Entries up to `last` are stable in the mapped tail. They are not written yet, so the reader lacks them.
+    InTail { generation: u64, last: LogIndex },
     /// Hard-state writes are durable up to this one.
     HardStateFlushed {
         /// Number of the newest durable write.

@@ -11,6 +11,7 @@ pub mod backlog;
 pub mod commands;
 pub mod control;
 pub mod gauge;
+mod local_flag;
 pub mod ring;
 mod terms;
 #[cfg(test)]

@@ -8,10 +8,12 @@
 
 use crossbeam::utils::CachePadded;
 
+use super::local_flag::LocalFlag;
 use crate::base::sync::{Arc, AtomicBool, Ordering, fence};
 
 struct WakeState {
     sleeping: CachePadded<AtomicBool>,
+    local: LocalFlag,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -37,6 +39,7 @@ impl WakeHandle {
     pub fn new(wake: impl Fn() + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(WakeState {
             sleeping: CachePadded::new(AtomicBool::new(false)),
+            local: LocalFlag::default(),
             wake: Box::new(wake),
         })))
     }
@@ -49,23 +52,30 @@ impl WakeHandle {
         Self::new(move || thread.notify())
     }
 
+    /// The calling thread runs the consumer from now on. Its own notifications wake nobody, so it must not sleep while
+    /// [`Self::is_notified`].
+    pub fn claim(&self) {
+        self.0.iter().for_each(|state| state.local.claim());
+    }
+
     /// Whether a producer has notified the consumer since [`Self::announce_sleep`].
     pub fn is_notified(&self) -> bool {
-        self.0.as_ref().is_none_or(|state| !state.sleeping.load(Ordering::Relaxed))
+        self.0.as_ref().is_none_or(|state| state.local.is_set() || !state.sleeping.load(Ordering::Relaxed))
     }
 
     /// Like [`Self::is_notified`], but also resets the notification. After `true`, the consumer must check its rings.
     pub fn take_notification(&self) -> bool {
-        let is_notified = self.is_notified();
-        if is_notified {
+        let is_local = self.0.as_ref().is_some_and(|state| state.local.take());
+        let is_remote = self.is_notified();
+        if is_remote {
             self.announce_sleep();
         }
-        is_notified
+        is_local || is_remote
     }
 
     /// Called by the producer after the item is visible.
     pub fn notify(&self) {
-        if let Some(state) = &self.0 {
+        if let Some(state) = self.0.as_ref().filter(|state| !state.local.try_set()) {
             fence(Ordering::SeqCst);
             if state.sleeping.load(Ordering::Relaxed) && state.take() {
                 (state.wake)();

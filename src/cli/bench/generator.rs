@@ -121,6 +121,8 @@ pub struct Generator<'a> {
     is_window_full: bool,
     /// The load is over, or has failed. Further turns do nothing, because a spinning thread calls `turn` until all generators have ended.
     has_ended: bool,
+    /// The window was full, and nothing was acknowledged since.
+    awaits_space: bool,
     /// Closed loop: the bursts whose events can still be acknowledged.
     bursts: VecDeque<Burst>,
     measured: Measured,
@@ -154,6 +156,7 @@ impl<'a> Generator<'a> {
             send_times,
             is_window_full: false,
             has_ended: false,
+            awaits_space: false,
             bursts,
             measured,
         }
@@ -217,9 +220,10 @@ impl<'a> Generator<'a> {
                 return Ok(false);
             }
             WAIT.min(deadline - elapsed)
+        } else if self.awaits_space {
+            WAIT.min(self.plan.end().saturating_sub(elapsed))
         } else {
-            // Events that were due before the end are still sent after the end, but no later events.
-            self.send(elapsed.min(self.plan.end()))?
+            self.send(elapsed)?
         };
         self.poll(wait.min(wait_max))?;
         Ok(true)
@@ -232,7 +236,9 @@ impl<'a> Generator<'a> {
     }
 
     /// Sends the events that are due, and returns the time until the next poll should end.
-    fn send(&mut self, elapsed: Duration) -> Result<Duration, Error> {
+    fn send(&mut self, started: Duration) -> Result<Duration, Error> {
+        // Events that were due before the end are still sent after the end, but no later events.
+        let elapsed = started.min(self.plan.end());
         let due = match self.plan.pace {
             Some(pace) => self.plan.due_before(pace, elapsed),
             None => u64::MAX,
@@ -244,7 +250,6 @@ impl<'a> Generator<'a> {
         }
 
         let sent_before = self.sent_count;
-        let mut is_full = false;
         for _ in 0..BURST {
             if self.sent_count >= due {
                 self.is_window_full = false;
@@ -253,9 +258,9 @@ impl<'a> Generator<'a> {
             let intended = self.plan.pace.map_or(elapsed, |pace| self.plan.due(pace, self.sent_count));
             let timestamp_unix_ns = self.plan.start_unix_ns + intended.as_nanos() as u64;
             // `try_send` can write to the socket. That time is latency, not lateness.
-            let now = self.plan.start.elapsed();
+            let now = if self.sent_count == sent_before { started } else { self.plan.start.elapsed() };
             if self.events.try_send(&mut self.publisher, timestamp_unix_ns)?.is_none() {
-                is_full = true;
+                self.awaits_space = true;
                 self.is_window_full = true;
                 break;
             }
@@ -266,7 +271,7 @@ impl<'a> Generator<'a> {
         }
 
         // Only an acknowledgement makes space in the window, and it ends the poll early.
-        if is_full {
+        if self.awaits_space {
             return Ok(WAIT.min(until_end));
         }
         // If more events are due, the poll must not wait. In a closed loop, more events are always due.
@@ -297,7 +302,11 @@ impl<'a> Generator<'a> {
     }
 
     fn poll(&mut self, wait: Duration) -> Result<(), Error> {
-        let acks = self.publisher.poll(wait)?;
+        let mut acks = self.publisher.poll(wait)?.peekable();
+        if acks.peek().is_none() {
+            return Ok(());
+        }
+        self.awaits_space = false;
         let now = self.plan.start.elapsed();
         let is_measured = self.plan.is_measured(now);
         for ack in acks {

@@ -176,6 +176,8 @@ pub(super) struct Links {
     is_busy: bool,
     /// The end of [direct reads](direct). `None`: the next call needs a whole turn.
     direct_until_ns: Option<u64>,
+    /// The time of the current direct read, which saves further readings of the clock.
+    held_ns: Option<u64>,
     /// The listed servers in the user's order, then the addresses that the client has added.
     links: Vec<Link>,
     addresses: KnownAddresses,
@@ -217,6 +219,7 @@ impl Links {
             is_other_ready: false,
             is_busy: false,
             direct_until_ns: None,
+            held_ns: None,
             links: Vec::new(),
             addresses: cluster.addresses.clone(),
             prng: Prng::new(cluster.system.random()),
@@ -310,7 +313,7 @@ impl Links {
 
     /// Time since this client was created.
     pub(super) fn now_ns(&self) -> u64 {
-        self.started.elapsed_ns()
+        self.held_ns.unwrap_or_else(|| self.started.elapsed_ns())
     }
 
     /// Like [`now_ns`](Self::now_ns), without long pauses between calls. A caller that is busy elsewhere causes no timeout.

@@ -6,6 +6,7 @@ use std::io::IoSlice;
 
 use super::{GROUP, LinkRef, Links};
 use crate::protocol::client::Publish;
+use crate::protocol::frame::Checksum;
 
 /// Most frames in one call of [`Links::publish`].
 pub(in super::super) const PUBLISHES_MAX: usize = 32;
@@ -24,10 +25,16 @@ impl Links {
         let found = &mut self.links[link.slot];
         let Some(stream) = &mut found.stream else { return };
         self.heads.clear();
-        frames.clone().for_each(|frame| frame.encode_head(GROUP, &mut self.heads));
+        let checksum = Checksum::to_send(found.protocol, stream.uses_shared_memory());
+        frames.clone().for_each(|frame| frame.encode_head(GROUP, checksum, &mut self.heads));
         // All frame headers have the same length.
         let heads = self.heads.chunks(self.heads.len() / count);
-        let mut parts = [[IoSlice::new(&[]); 2]; PUBLISHES_MAX];
+        // Filling the long array would take a noticeable part of a small write.
+        let parts: &mut [[IoSlice<'_>; 2]] = if count == 1 {
+            &mut [[IoSlice::new(&[]); 2]]
+        } else {
+            &mut [[IoSlice::new(&[]); 2]; PUBLISHES_MAX]
+        };
         for (part, (head, frame)) in parts.iter_mut().zip(heads.zip(frames)) {
             *part = [head, frame.bytes].map(IoSlice::new);
         }

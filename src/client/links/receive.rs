@@ -6,7 +6,7 @@
 //! Handshakes and reports of the leader are handled here, so they change [`Links`] itself. An error or a goodbye closes the connection. A
 //! link's *generation* counts its closed connections. `kept` means that the handler has left a message in the inbox for later.
 
-use super::link::Stage;
+use super::link::{Link, Stage};
 use super::{Flow, GROUP, Handler, LinkRef, Links};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::tls::TlsError;
@@ -14,9 +14,7 @@ use crate::client::cluster::addresses::Starts;
 use crate::client::error::Error;
 use crate::net::InBuffer;
 use crate::protocol::client::ServerMessage;
-use crate::protocol::frame::{
-    FrameHeader, HELLO_FRAME_BYTES_MAX, Protocol, ProtocolError, split_frame_within,
-};
+use crate::protocol::frame::{Checksum, FrameHeader, HELLO_FRAME_BYTES_MAX, ProtocolError, split_frame_with};
 
 /// Bytes that are read from one connection before the others get a turn.
 const READ_BUDGET: usize = 1 << 20;
@@ -56,7 +54,7 @@ impl Links {
                     Err(error) => close_reason = Some(error.to_string()),
                 }
                 if budget < READ_BUDGET {
-                    link.note_received(self.started.elapsed_ns());
+                    link.note_received(self.held_ns.unwrap_or_else(|| self.started.elapsed_ns()));
                 }
             }
 
@@ -111,20 +109,19 @@ impl Links {
         loop {
             let ready = self.links[slot].is_ready();
             let limit = if ready { FRAME_BYTES_MAX } else { HELLO_FRAME_BYTES_MAX };
-            let (message, consumed) =
-                match Self::decode_message(inbox.unread(), limit, self.links[slot].protocol) {
-                    Ok(Some(decoded)) => decoded,
-                    Ok(None) => {
-                        // The inbox grows for the incomplete frame. `decode_within` has checked the length, so the result of `reserve` is not
-                        // needed.
-                        if let Ok(Some(header)) = FrameHeader::decode_within(inbox.unread(), limit) {
-                            let _ = inbox.reserve(header.length_bytes as usize);
-                        }
-                        return Ok(None);
+            let (message, consumed) = match Self::decode_message(inbox.unread(), limit, &self.links[slot]) {
+                Ok(Some(decoded)) => decoded,
+                Ok(None) => {
+                    // The inbox grows for the incomplete frame. `decode_within` has checked the length, so the result of `reserve` is not
+                    // needed.
+                    if let Ok(Some(header)) = FrameHeader::decode_within(inbox.unread(), limit) {
+                        let _ = inbox.reserve(header.length_bytes as usize);
                     }
-                    Err(error) if ready => return Ok(Some(error.to_string())),
-                    Err(error) => return self.on_bad_hello_reply(slot, inbox.unread(), &error),
-                };
+                    return Ok(None);
+                }
+                Err(error) if ready => return Ok(Some(error.to_string())),
+                Err(error) => return self.on_bad_hello_reply(slot, inbox.unread(), &error),
+            };
 
             let link = LinkRef { slot, generation };
             let flow = match message {
@@ -172,13 +169,14 @@ impl Links {
     }
 
     /// The first message of an inbox and its size. `None`: it is incomplete.
-    fn decode_message(
-        bytes: &[u8],
+    fn decode_message<'a>(
+        bytes: &'a [u8],
         limit: usize,
-        protocol: Protocol,
-    ) -> Result<Option<(ServerMessage<'_>, usize)>, ProtocolError> {
-        let Some((frame, consumed)) = split_frame_within(bytes, limit)? else { return Ok(None) };
+        link: &Link,
+    ) -> Result<Option<(ServerMessage<'a>, usize)>, ProtocolError> {
+        let checksum = Checksum::to_verify(link.uses_shared_memory());
+        let Some((frame, consumed)) = split_frame_with(bytes, limit, checksum)? else { return Ok(None) };
         frame.check_group(GROUP)?;
-        Ok(Some((protocol.decode_reply(frame)?, consumed)))
+        Ok(Some((link.protocol.decode_reply(frame)?, consumed)))
     }
 }

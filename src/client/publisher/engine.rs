@@ -109,7 +109,7 @@ impl Engine {
             return Ok(None);
         }
 
-        let core = self.queue.for_adding();
+        let core = &mut self.queue.requests;
         let held = held + core.acks.len() + core.refusals.len();
         if held >= ACKS_HELD_MAX {
             if self.is_polled || core.refusals.len() >= ACKS_HELD_MAX / 2 {
@@ -119,12 +119,15 @@ impl Engine {
             forget_offsets(&mut core.acks);
         }
 
-        if core.outbox.is_empty() {
-            core.notice.restart();
-        }
+        let is_first = core.outbox.is_empty();
         let sequence = core.push(event, timing)?;
         self.queue.requests.note_pending();
         let has_sent_full_frame = self.send_if_worthwhile();
+        // The event has left before these readings of the clock.
+        if is_first {
+            self.queue.restart_timeout();
+            self.queue.requests.notice.restart();
+        }
         // The calls are sending by themselves, so the thread can pause, unless another caller waits for it.
         if has_sent_full_frame && self.waiters.is_empty() {
             self.last_work.note();

@@ -178,14 +178,16 @@ impl<R: Requests> Queue<R> {
 
     /// The short path of a turn with a timeout of zero. False: it did nothing, because a whole turn is due.
     pub(in super::super) fn turn_directly(&mut self, has_unsent: bool) -> Result<bool, Error> {
-        let Some(link) = self.open_link().filter(|_| self.links.can_read_directly()) else {
+        let Some(read) = self.open_link().and_then(|link| self.links.plan_direct_read(link)) else {
             return Ok(false);
         };
         if has_unsent {
             self.step();
+        } else if self.links.is_quiet(read) {
+            return Ok(true);
         }
         let mut handler = AnswerHandler { requests: &mut self.requests, state: &mut self.state };
-        let result = self.links.read_directly(link, &mut handler);
+        let result = self.links.read_directly(read, &mut handler);
         self.step();
         result.map(|()| true)
     }

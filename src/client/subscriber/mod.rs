@@ -278,9 +278,12 @@ impl Subscriber {
     /// False: no event has arrived.
     fn wait_for_event(&mut self, timeout: Duration) -> Result<bool, Error> {
         if timeout.is_zero()
-            && let Some(link) = self.direct_link()
+            && let Some(direct) = self.direct_link().and_then(|link| self.links.plan_direct_read(link))
         {
-            let read = self.links.read_directly(link, &mut self.feed);
+            if self.links.is_quiet(direct) {
+                return Ok(false);
+            }
+            let read = self.links.read_directly(direct, &mut self.feed);
             if !self.has_ended() {
                 read?;
             }
@@ -311,15 +314,13 @@ impl Subscriber {
         }
     }
 
-    /// The connection, if a direct read of it can replace a turn.
+    /// The connection, if only its messages are awaited.
     fn direct_link(&self) -> Option<LinkRef> {
         let is_reading = self.feed.is_subscribed
             && self.end.until_question().is_none()
             && !self.end.needs_check()
             && !self.has_ended();
-        self.feed
-            .link
-            .filter(|link| is_reading && self.links.is_live(*link) && self.links.can_read_directly())
+        self.feed.link.filter(|link| is_reading && self.links.is_live(*link))
     }
 
     fn close_outputs(&mut self) {

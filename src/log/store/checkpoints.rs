@@ -263,6 +263,7 @@ impl<D: Disk> LogStore<D> {
         );
         assert!(request.runs == TermRuns::after(base.id), "an installed log must be empty");
         self.finish_syncs()?;
+        self.remove_tail()?;
         self.ends.drop_staged();
         self.checkpoints.cancel();
 

@@ -57,6 +57,7 @@ impl<D: Disk> LogStore<D> {
         // Adding no bytes only advances the time, so that a burst can end.
         self.spares.note_growth(0, false, now_ns);
         let preparing = self.prepare_slice()?;
+        self.create_tail()?;
         let deadlines =
             [self.watermark.deadline_ns(), self.spares.plan_retry(now_ns), self.spares.paused_until_ns()];
         let deadline_ns = deadlines.into_iter().flatten().min();

@@ -19,12 +19,14 @@ mod open;
 mod purge;
 mod roll;
 mod sync;
+mod tail;
 
 use std::path::PathBuf;
 use std::vec::Drain;
 
 pub use self::idle::IdleWork;
 pub use self::open::Recovered;
+use self::tail::TailState;
 use super::checkpoint_writer::Checkpoints;
 use super::disk::{Disk, DiskErrorKind};
 use super::disk_progress::DiskProgress;
@@ -68,6 +70,7 @@ pub struct Flushed {
 pub struct LogStore<D: Disk> {
     /// The staged entries, and how far the log is appended, written and flushed.
     ends: Ends,
+    tail: TailState<D::File>,
     segments: Segments<D::File>,
     /// The files for later segments, and the reserve of disk space.
     spares: Spares<D::File>,
@@ -261,6 +264,7 @@ impl<D: Disk> LogStore<D> {
         self.files.check()?;
         let active = &self.segments.active().segment;
         self.ends.write_staged(active).map_err(|error| self.files.fail(error))?;
+        self.restart_tail();
         let last = self.ends.written().id;
         self.end_record.write(self.files.disk(), last, self.files.hard_state_number());
         Ok(Written { generation: self.generation(), last: last.index })
@@ -276,7 +280,8 @@ impl<D: Disk> LogStore<D> {
         self.files.check()?;
         // A start ignores an end record with a lower number than the hard state's. So the record gets the new number first.
         let number = self.files.hard_state_number() + NUMBERS_PER_WRITE;
-        self.end_record.write(self.files.disk(), self.ends.written().id, number);
+        let stable = self.last_in_tail().unwrap_or(self.ends.written().id);
+        self.end_record.write(self.files.disk(), stable, number);
         self.files.write_hard_state(state)
     }
 
@@ -289,6 +294,7 @@ impl<D: Disk> LogStore<D> {
     /// next start need not search for torn writes. Afterwards the store accepts no more writes.
     pub fn close(&mut self) -> Result<(), LogError> {
         self.flush()?;
+        self.remove_tail()?;
         while self.seal_step()? {}
         // Two syncs, so that a crash damages only one slot.
         for _ in 0..2 {

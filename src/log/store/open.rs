@@ -6,9 +6,10 @@
 //! 3. After a torn write, start a new segment that supersedes the torn part. Otherwise move the watermark to the log's
 //!    end.
 //! 4. Correct seals that name a superseded segment.
-//! 5. Remove superseded and obsolete files and unfinished ones.
+//! 5. Remove superseded and obsolete files, unfinished ones, and the mapped tail.
 //!
-//! Step 1 writes only bytes that the files already have, so a directory of an unknown version stays unchanged.
+//! Step 1 writes only bytes that the files already have, or entries of the mapped tail. So a directory of an unknown version stays
+//! unchanged.
 //!
 //! Before step 1, the file `spare` becomes a segment if it continues the log. If the disk fails during the examination, the boot id in
 //! the hard state may be cleared. The next start then assumes a power loss.
@@ -19,7 +20,7 @@
 use std::io::IoSlice;
 use std::path::Path;
 
-use super::LogStore;
+use super::{LogStore, TailState};
 use crate::base::ids::{EntryId, LogIndex, Offset};
 use crate::entry::{EntryView, LogStart};
 use crate::log::LogOptions;
@@ -33,7 +34,8 @@ use crate::log::files::Files;
 use crate::log::hard_state::{HardStateFile, StoredHardState, note_possible_cache_loss};
 use crate::log::identity::Identity;
 use crate::log::layout::{
-    ENTRIES_POSITION, HARD_STATE_NAME, LOCK_NAME, REPAIR_NAME, SPARE_NAME, parse_segment_name, segment_name,
+    ENTRIES_POSITION, HARD_STATE_NAME, LOCK_NAME, REPAIR_NAME, SPARE_NAME, TAIL_NAME, parse_segment_name,
+    segment_name,
 };
 use crate::log::page_cache::CachedSlices;
 use crate::log::purge::Purge;
@@ -145,6 +147,9 @@ impl<D: Disk> LogStore<D> {
         stored.unconfirmed_tail = before.max(unconfirmed).filter(|unconfirmed| *unconfirmed > survey.tail.id);
         let recovered = to_recovered(&disk, identity, &survey, &stored, hard_state.number());
         let first_event = survey.live.last().and_then(find_first_event);
+        let active = survey.live.last().map(|live| live.segment.header());
+        let topic_counter =
+            active.map(|active| TopicCounter::after(active, &survey.tail)).unwrap_or_default();
         let is_cut = survey.report.cut.is_some();
 
         // A new segment needs a higher number than all files, and must not be obsolete by the checkpoint.
@@ -154,13 +159,14 @@ impl<D: Disk> LogStore<D> {
 
         let mut store = Self {
             ends: Ends::new(survey.tail, survey.last_log_time_ns, first_event),
+            tail: TailState::NONE,
             segments: Segments::new(identity.cluster_id, survey.live, survey.superseded, last_seq),
             spares: Spares::new(options.slow_bytes_per_s),
             purge: Purge::default(),
             watermark: Watermark::new(recovered.commit_hint),
             syncs: Syncs::default(),
             cached: CachedSlices::default(),
-            topic_counter: TopicCounter::default(),
+            topic_counter,
             checkpoints: Checkpoints::new(&survey.checkpoints),
             end_record: EndRecord::new(identity.incarnation),
             files: Files::new(disk, group_dir, directory, options, hard_state, stored.clone(), lock),
@@ -189,8 +195,8 @@ impl<D: Disk> LogStore<D> {
             disk.remove(&self.files.path(&segment_name(*seq)))?;
         }
         self.segments.set_leftovers(obsolete.iter().copied().filter(|seq| *seq >= below).collect());
-        for unfinished in
-            [SPARE_NAME, REPAIR_NAME, CHECKPOINT_FREE, CHECKPOINT_TEMPORARY].map(|name| self.files.path(name))
+        for unfinished in [SPARE_NAME, TAIL_NAME, REPAIR_NAME, CHECKPOINT_FREE, CHECKPOINT_TEMPORARY]
+            .map(|name| self.files.path(name))
         {
             if disk.exists(&unfinished)? {
                 disk.remove(&unfinished)?;
@@ -226,6 +232,8 @@ fn name_next_segment<D: Disk>(log: &LogDirectory<'_, D>) -> Result<(), LogError>
     // After a power loss, the spare file can have any content.
     let Ok(next) = log.open_one(spare.clone(), seq, &mut RecoveryReport::default()) else { return Ok(()) };
     // The survey also makes the old segment durable, on which the new one relies. The caller reports errors.
+    // The entries of the mapped tail belong into the new segment.
+    let log = LogDirectory { group_dir: log.group_dir.clone(), reads_mapped_tail: false, ..*log };
     let Ok(survey) = log.survey(Depth::FromCheckpoint(0), &mut EntriesOnly(&mut |_, _| {})) else {
         return Ok(());
     };
@@ -263,7 +271,10 @@ fn to_recovered<D: Disk>(
         last_log_time_ns: survey.last_log_time_ns,
         commit_hint: survey.commit_hint,
         unconfirmed_tail: stored.unconfirmed_tail,
-        has_cache: EndRecord::new(identity.incarnation).is_reached(disk, survey.tail.id, hard_state_number),
+        has_cache: match survey.has_lost_mapped_tail {
+            true => Some(false),
+            false => EndRecord::new(identity.incarnation).is_reached(disk, survey.tail.id, hard_state_number),
+        },
         report: survey.report.clone(),
     }
 }

@@ -17,9 +17,10 @@ impl<D: Disk> LogStore<D> {
     /// Begins to remove the events of these erasures from recycled files. The reader is notified when they are gone.
     ///
     /// # Errors
-    /// Final, except if the system refuses to delete the spare file: then the call must be repeated.
+    /// Final, except if the system refuses a write or a deletion: then the call must be repeated.
     pub fn request_purge(&mut self, request: PurgeRequest) -> Result<(), LogError> {
         self.files.check()?;
+        self.remove_tail()?;
         let stale_files =
             self.spares.give_up_recycled(&self.files).map_err(|error| self.files.fail(error))?;
         self.purge.begin(request, self.segments.headers_on_disk(), stale_files);

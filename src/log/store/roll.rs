@@ -91,6 +91,7 @@ impl<D: Disk> LogStore<D> {
         assert!(first_removed > LogIndex(1), "the log's first entry cannot be truncated");
         assert!(generation > self.generation(), "the generation must grow");
         self.finish_syncs()?;
+        self.remove_tail()?;
         self.ends.truncate_staged(first_removed);
         // If only staged entries are removed, no file has them, and the active segment can continue.
         if first_removed <= self.ends.written().id.index {

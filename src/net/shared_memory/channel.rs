@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 use socket2::Socket;
 
-use super::positions::{Changes, ImpossiblePosition, Positions, PrivateNumber};
+use super::positions::{Changes, ImpossiblePosition, Positions, PrivateNumber, Region};
 use super::system::{Mapping, peer_process};
 
 /// A poll reports each new bell, also behind unread ones. So bells are read only after this many, long before the socket is full.
@@ -96,7 +96,25 @@ impl Channel {
     }
 
     pub(super) fn take_changes(&self) -> Changes {
-        self.positions.take_changes(self.mapping.sides())
+        let changes = self.positions.take_changes(self.mapping.sides());
+        if changes.has_new_bytes {
+            self.prefetch_unread();
+        }
+        changes
+    }
+
+    /// Whether a read would return `WouldBlock`.
+    pub fn is_empty(&self) -> bool {
+        self.prefetch_unread() == 0 && !self.is_closed()
+    }
+
+    /// The bytes come from another core, which takes about as long as the way to the read. Returns their number.
+    fn prefetch_unread(&self) -> usize {
+        let Region { position, bytes } = self.positions.peek_unread(self.mapping.sides());
+        if bytes > 0 {
+            self.mapping.prefetch(position, bytes);
+        }
+        bytes
     }
 
     pub(super) fn request_bell(&self) {

@@ -143,6 +143,15 @@ impl Positions {
         Changes { has_new_bytes, has_new_space }
     }
 
+    /// The unread bytes, without any check. Only a hint.
+    pub fn peek_unread(&self, sides: Sides<'_>) -> Region {
+        let position = self.read.get();
+        Region {
+            position,
+            bytes: sides.other.written.0.load(Ordering::Relaxed).wrapping_sub(position) as usize,
+        }
+    }
+
     fn space(&self) -> usize {
         (self.freed.get() + self.ring_bytes - self.written.get()) as usize
     }

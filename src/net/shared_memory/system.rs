@@ -104,6 +104,12 @@ impl Mapping {
         }
     }
 
+    /// Starts to load bytes of the other side's ring.
+    pub fn prefetch(&self, position: u64, bytes: usize) {
+        let Location { at, before_end } = self.locate(position, bytes.min(self.ring_bytes));
+        crate::base::prefetch::prefetch_bytes(self.ring(!self.is_node).wrapping_add(at), before_end);
+    }
+
     const fn ring(&self, is_of_node: bool) -> *mut u8 {
         self.start.wrapping_add(if is_of_node { HEADER_BYTES } else { HEADER_BYTES + self.ring_bytes })
     }

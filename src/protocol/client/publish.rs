@@ -10,7 +10,8 @@ use crate::base::ids::{COUNTER_MAX, Epoch, GroupId, Offset, ProducerId, Sequence
 use crate::entry::{self, Durability, EntryError, EventView, SumMark};
 
 use super::super::frame::{
-    Field, Fields, FrameWriter, ProtocolError, TEXT_BYTES_MAX, kind, put_text_clipped, wire_enum, wire_struct,
+    Checksum, Field, Fields, FrameWriter, ProtocolError, TEXT_BYTES_MAX, kind, put_text_clipped, wire_enum,
+    wire_struct,
 };
 use super::list::{List, WireItem};
 use super::{ACK_RUNS_MAX, PUBLISH_EVENTS_MAX};
@@ -159,10 +160,19 @@ impl<'a> Field<'a> for Publish<'a> {
     }
 }
 
+impl PublishAck<'_> {
+    /// Appends the frame of this message.
+    pub fn encode(&self, group: GroupId, checksum: Checksum, out: &mut Vec<u8>) {
+        let mut frame = FrameWriter::begin(out, kind::PUBLISH_ACK, group).with(checksum);
+        self.put(&mut frame);
+        frame.finish();
+    }
+}
+
 impl<'a> Publish<'a> {
     /// Appends the frame without its events. The caller then sends [`Publish::bytes`].
-    pub fn encode_head(&self, group: GroupId, out: &mut Vec<u8>) {
-        let mut frame = FrameWriter::begin(out, kind::PUBLISH, group);
+    pub fn encode_head(&self, group: GroupId, checksum: Checksum, out: &mut Vec<u8>) {
+        let mut frame = FrameWriter::begin(out, kind::PUBLISH, group).with(checksum);
         Self { bytes: &[], ..*self }.put(&mut frame);
         // The events belong to the fixed part, so the frame's checksum covers them. The frame has no tail.
         frame.finish_before(self.bytes, 0);

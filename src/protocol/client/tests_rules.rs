@@ -88,7 +88,7 @@ fn head_and_events_are_a_publish_frame() {
     let mut whole = Vec::new();
     let mut parts = Vec::new();
     ClientMessage::Publish(publish).encode(GroupId(0), &mut whole);
-    publish.encode_head(GroupId(0), &mut parts);
+    publish.encode_head(GroupId(0), crate::protocol::frame::Checksum::Used, &mut parts);
     parts.extend(&bytes);
     assert_eq!(parts, whole);
 }

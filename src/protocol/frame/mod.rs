@@ -39,6 +39,24 @@ pub const FRAME_HEADER_BYTES: usize = 16;
 
 const CRC_AT: usize = 12;
 
+/// Whether the field `crc` counts. No network can damage a frame in shared memory, and a small event would wait for two checksums.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Checksum {
+    Used,
+    Ignored,
+}
+
+impl Checksum {
+    pub const fn to_verify(uses_shared_memory: bool) -> Self {
+        if uses_shared_memory { Self::Ignored } else { Self::Used }
+    }
+
+    /// The previous release verifies each frame.
+    pub fn to_send(protocol: Protocol, uses_shared_memory: bool) -> Self {
+        Self::to_verify(uses_shared_memory && protocol == Protocol::Current)
+    }
+}
+
 /// A decoded frame header with valid lengths. The checksum isn't verified yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameHeader {
@@ -134,7 +152,16 @@ pub fn split_frame_within(
     bytes: &[u8],
     limit_bytes: usize,
 ) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
-    match read_frame(bytes, limit_bytes)? {
+    split_frame_with(bytes, limit_bytes, Checksum::Used)
+}
+
+/// Like [`split_frame_within`], for a stream that may be in shared memory.
+pub fn split_frame_with(
+    bytes: &[u8],
+    limit_bytes: usize,
+    checksum: Checksum,
+) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
+    match read_frame_with(bytes, limit_bytes, checksum)? {
         FrameRead::Complete { frame, consumed_bytes } => Ok(Some((frame, consumed_bytes))),
         FrameRead::Incomplete { .. } => Ok(None),
     }
@@ -156,13 +183,21 @@ pub enum FrameRead<'a> {
 
 /// Decodes the frame at the start of a receive buffer, or returns how many bytes it needs.
 pub fn read_frame(bytes: &[u8], limit_bytes: usize) -> Result<FrameRead<'_>, FrameError> {
+    read_frame_with(bytes, limit_bytes, Checksum::Used)
+}
+
+fn read_frame_with(
+    bytes: &[u8],
+    limit_bytes: usize,
+    checksum: Checksum,
+) -> Result<FrameRead<'_>, FrameError> {
     let Some(header) = FrameHeader::decode_within(bytes, limit_bytes)? else {
         return Ok(FrameRead::Incomplete { bytes: FRAME_HEADER_BYTES });
     };
     let length = header.length_bytes as usize;
     let Some(whole) = bytes.get(..length) else { return Ok(FrameRead::Incomplete { bytes: length }) };
     let fixed_end = FRAME_HEADER_BYTES + header.fixed_bytes as usize;
-    let computed = checksum(&whole[..fixed_end]);
+    let computed = if checksum == Checksum::Used { compute_crc(&whole[..fixed_end]) } else { header.crc };
     if computed != header.crc {
         return Err(FrameError::Crc { kind: header.kind, stored: header.crc, computed });
     }
@@ -171,7 +206,7 @@ pub fn read_frame(bytes: &[u8], limit_bytes: usize) -> Result<FrameRead<'_>, Fra
 }
 
 /// CRC32 of the header and the fixed part, with zero as the header's `crc`.
-fn checksum(head: &[u8]) -> u32 {
+fn compute_crc(head: &[u8]) -> u32 {
     crc32_of(&[&head[..CRC_AT], &[0; 4], &head[FRAME_HEADER_BYTES..]])
 }
 
@@ -184,6 +219,7 @@ pub struct FrameWriter<'o> {
     out: &'o mut Vec<u8>,
     /// The position of this frame's header in `out`.
     start: usize,
+    checksum: Checksum,
 }
 
 impl<'o> FrameWriter<'o> {
@@ -193,7 +229,12 @@ impl<'o> FrameWriter<'o> {
         out.put(&[0; FRAME_HEADER_BYTES]);
         out[start + 4] = kind;
         out[start + 6..start + 8].copy_from_slice(&group.0.to_le_bytes());
-        Self { out, start }
+        Self { out, start, checksum: Checksum::Used }
+    }
+
+    pub const fn with(mut self, checksum: Checksum) -> Self {
+        self.checksum = checksum;
+        self
     }
 
     /// Completes a frame without a tail.
@@ -226,7 +267,7 @@ impl<'o> FrameWriter<'o> {
         head[..4].copy_from_slice(&length.to_le_bytes());
         head[8..12].copy_from_slice(&(fixed_bytes as u32).to_le_bytes());
         // The field `crc` is still zero here, as the checksum requires.
-        let crc = crc32_of(&[head, rest]);
+        let crc = if self.checksum == Checksum::Used { crc32_of(&[head, rest]) } else { 0 };
         head[CRC_AT..FRAME_HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
     }
 }

@@ -315,6 +315,11 @@ impl Producers {
         self.overlay = Overlay::default();
     }
 
+    /// Forgets the staged events. Call this instead of `note_appended` if their entry is the next one to be applied, and is committed.
+    pub fn drop_staged(&mut self) {
+        self.overlay.drop_staged();
+    }
+
     fn is_publisher(&self, id: ProducerId) -> bool {
         self.tail_view(id).is_some_and(|tail| !tail.is_consumer)
     }

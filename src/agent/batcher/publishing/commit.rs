@@ -88,6 +88,18 @@ impl<C> Publishing<C> {
         self.waiters.add(index, connection, request);
     }
 
+    pub fn has_only_publishers(&self, index: LogIndex) -> bool {
+        self.waiters.has_only_publishers(index)
+    }
+
+    /// Replies before the committed entry at `index` is applied. The replies of other clients would need its results.
+    pub fn acknowledge_publishers(&mut self, index: LogIndex, cx: &mut Context) {
+        self.waiters.complete(index, |_, Waiter { connection, request }| match request {
+            WaitingRequest::Publish(run) => cx.reply(BatcherReply::Ack { connection, run }),
+            request => unreachable!("only publishers get early replies, not {request:?}"),
+        });
+    }
+
     /// Replies to the clients that wait for entries up to `commit`. `producers_max` is the limit of active producers.
     pub fn reply_to_clients(&mut self, commit: LogIndex, producers_max: u32, cx: &mut Context) {
         self.waiters.complete(commit, |index, Waiter { connection, request }| match request {

@@ -50,7 +50,7 @@ use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::EVENT_BYTES_MAX;
 use crate::entry::{
-    BatchAccumulator, BatchLimits, Entry, EntryKind, EventView, ProducerRef, SealContext, parse_event,
+    BatchAccumulator, BatchLimits, Entry, EntryKind, EventView, ProducerRef, SealContext, next_checked,
 };
 use crate::protocol::client::{AckKind, AckRun, ChangeOutcome, PublishErrorCode, ServerMessage};
 use crate::stream::{Admit, HashedId, Opened, Producers};
@@ -146,6 +146,8 @@ pub struct Publishing<C> {
     connected: BTreeMap<ConnectionId, Box<str>>,
     /// When this node last became the leader.
     elected_ns: u64,
+    /// The entry of a short turn, which the overlay still lacks.
+    unnoted: Option<Entry>,
 }
 
 /// Whether this node accepts events now.
@@ -180,6 +182,7 @@ impl<C: Clock> Publishing<C> {
             next_time_entry_ns: 0,
             connected: BTreeMap::new(),
             elected_ns: 0,
+            unnoted: None,
         }
     }
 
@@ -262,10 +265,9 @@ impl<C: Clock> Publishing<C> {
                 return;
             }
             // The dispatcher has checked every event already.
-            let parsed = parse_event(&frame.events[at..]).map_err(|_| PublishErrorCode::Malformed);
-            let sequence = parsed.as_ref().map_or(Sequence::ZERO, |(event, _)| event.sequence);
-            let taken = parsed.and_then(|(event, used)| self.take_next(&frame, &event, at + used, cx));
-            match taken {
+            let (event, _) = next_checked(&frame.events[at..]).expect("a frame has whole events");
+            let sequence = event.sequence;
+            match self.take_next(&frame, &event, at + event.encoded.len(), cx) {
                 Ok(end) => at = end,
                 Err(code @ PublishErrorCode::IdsFull) => {
                     let text = self.explain_full_ids(&frame, &frame.events[at..], cx);
@@ -442,12 +444,49 @@ impl<C: Clock> Publishing<C> {
         self.seal_positions(cx);
     }
 
+    /// Like [`Self::seal_batch_if_due`], but leaves the overlay to [`Self::finish_short_turn`].
+    pub fn seal_in_short_turn(&mut self, cx: &mut Context) {
+        let in_flight = cx.log.applied().index < cx.log.last().index;
+        // The entry with the positions would need the overlay.
+        if in_flight || self.batch.positions.deadline_ns().is_some() {
+            self.seal_batch_if_due(cx);
+        } else if let Some(entry) = self.encode_events(cx) {
+            cx.log.append(entry.clone(), cx.now_ns);
+            cx.send_to_writer(LogCommand::Append(entry.clone()));
+            self.unnoted = Some(entry);
+        }
+    }
+
+    /// Call this before the next use of the producers' table. If the entry is committed by now, it needs no overlay.
+    pub fn finish_short_turn(&mut self, cx: &Context) {
+        let Some(entry) = self.unnoted.take() else { return };
+        if entry.index() <= cx.raft.commit_index() {
+            self.producers.drop_staged();
+        } else {
+            self.note_appended(&entry, cx);
+        }
+    }
+
+    /// Does work for the next entry while no event waits for it.
+    pub fn prepare_batch(&mut self, cx: &Context) {
+        if cx.raft.is_leader() {
+            self.batch.events.prepare();
+        }
+    }
+
     fn seal_events(&mut self, cx: &mut Context) {
+        if let Some(entry) = self.encode_events(cx) {
+            self.append(entry, cx);
+        }
+    }
+
+    /// Turns the open batch into the next entry, which the caller must append.
+    fn encode_events(&mut self, cx: &mut Context) -> Option<Entry> {
         if self.batch.events.is_empty() {
-            return;
+            return None;
         }
         // If leadership was lost in this turn, `stop_leading` drops the batch.
-        let Ok(id) = cx.raft.propose() else { return };
+        let id = cx.raft.propose().ok()?;
         let context = self.seal_context(id, cx);
         let entry = self.batch.events.seal(&context);
         for (connection, run) in self.batch.runs.drain(..) {
@@ -464,7 +503,7 @@ impl<C: Clock> Publishing<C> {
         self.pipeline.note_seal(cx.now_ns);
         cx.counters.batches_sealed.increment();
         cx.counters.events_sealed.add(u64::from(entry.header().event_count));
-        self.append(entry, cx);
+        Some(entry)
     }
 
     /// As leader: appends an entry without events, after those of the open batch. `None` if leadership is lost.

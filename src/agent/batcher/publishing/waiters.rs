@@ -90,6 +90,12 @@ impl Waiters {
         }
     }
 
+    /// Whether `index` is the next entry, and only publishers wait for it.
+    pub fn has_only_publishers(&self, index: LogIndex) -> bool {
+        let is_publisher = |waiter: &Waiter| matches!(waiter.request, WaitingRequest::Publish(_));
+        index == self.base && self.slots.front().is_some_and(|waiters| waiters.iter().all(is_publisher))
+    }
+
     /// Removes all waiters: this node has lost leadership and cannot know what becomes of their entries.
     pub fn abandon(&mut self) -> impl Iterator<Item = Waiter> {
         self.count = 0;

@@ -65,21 +65,20 @@ impl BatchClock {
     }
 
     /// Takes the batches up to `commit`, which were committed just now.
-    pub fn commit(&mut self, commit: LogIndex, now_ns: u64) -> Vec<EventTimes> {
+    pub fn commit(&mut self, commit: LogIndex, now_ns: u64) -> impl Iterator<Item = EventTimes> {
         let node_id = self.last_reporter;
         let flush_ns = self.last_flush_ns;
-        let mut times = Vec::new();
         let mut report_network_ns = None;
-        while let Some(batch) = self.sealed.pop_front_if(|batch| batch.index <= commit) {
+        std::iter::from_fn(move || {
+            let batch = self.sealed.pop_front_if(|batch| batch.index <= commit)?;
             let waited_ns = now_ns.saturating_sub(batch.sealed_ns);
             // The report is about the oldest batch. The others have the same time on the network, but a shorter flush.
             let network_ns = *report_network_ns.get_or_insert(waited_ns.saturating_sub(flush_ns));
             let network_ns = network_ns.min(waited_ns);
             // The last stage follows the commit, so it isn't known here.
             let stages_ns = [batch.receive_ns, batch.batch_ns, network_ns, waited_ns - network_ns, 0];
-            times.push(EventTimes { offset: batch.offset, node_id, age_ns: 0, stages_ns });
-        }
-        times
+            Some(EventTimes { offset: batch.offset, node_id, age_ns: 0, stages_ns })
+        })
     }
 
     /// Drops the measurements after a loss of leadership.
@@ -144,9 +143,9 @@ mod tests {
         seal(&mut clock, 5, 100);
         seal(&mut clock, 6, 140);
         seal(&mut clock, 7, 180);
-        assert!(clock.commit(LogIndex(4), 190).is_empty());
+        assert!(Vec::from_iter(clock.commit(LogIndex(4), 190)).is_empty());
         clock.note_report(NodeId(2), 60);
-        let times = clock.commit(LogIndex(6), 200);
+        let times = Vec::from_iter(clock.commit(LogIndex(6), 200));
         assert_eq!(times.iter().map(|times| times.offset).collect::<Vec<_>>(), [Offset(50), Offset(60)]);
         // Entry 6 was sent 40 ns later, when the disk was already busy.
         assert_eq!([times[0].stages_ns, times[1].stages_ns], [[10, 20, 40, 60, 0], [10, 20, 40, 20, 0]]);
@@ -158,18 +157,18 @@ mod tests {
         let mut clock = BatchClock::new(NodeId(1));
         seal(&mut clock, 5, 100);
         clock.note_report(NodeId(1), u64::MAX);
-        assert_eq!(clock.commit(LogIndex(5), 150)[0].stages_ns, [10, 20, 0, 50, 0]);
+        assert_eq!(Vec::from_iter(clock.commit(LogIndex(5), 150))[0].stages_ns, [10, 20, 0, 50, 0]);
     }
 
     #[test]
     fn queue_has_a_limit_and_keeps_the_oldest() {
         let mut clock = BatchClock::new(NodeId(1));
         (1..=PENDING_MAX as u64 + 5).for_each(|index| seal(&mut clock, index, 100));
-        let times = clock.commit(LogIndex(u64::MAX), 150);
+        let times = Vec::from_iter(clock.commit(LogIndex(u64::MAX), 150));
         assert_eq!((times.len(), times[0].offset), (PENDING_MAX, Offset(10)));
         seal(&mut clock, 9, 200);
         clock.clear();
-        assert!(clock.commit(LogIndex(9), 250).is_empty());
+        assert!(Vec::from_iter(clock.commit(LogIndex(9), 250)).is_empty());
     }
 
     #[test]

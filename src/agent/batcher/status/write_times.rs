@@ -27,17 +27,28 @@ const RETRYING_CONSUMERS_MAX: usize = 40;
 /// A consumer that works is often some seconds behind.
 const LATE_NS_MIN: u64 = 10 * NS_PER_S;
 
-/// A client that asks where a time window ends.
+/// A client that asks where a time window ends, or for the offset at a time.
 pub struct WindowEnd {
     reply_to: ReplyTo,
     unix_ns: u64,
     /// Once this entry is committed, no event with an earlier time can follow.
     after: LogIndex,
+    /// Only a leader can close a window.
+    needs_leader: bool,
 }
 
 impl<C: Clock> Batcher<C> {
     /// Finds the first event that a leader wrote at this time or later, in this node's log. Every node does this, in any role.
-    pub(in super::super) fn start_time_search(&mut self, reply_to: ReplyTo, unix_ns: u64) {
+    pub(in super::super) fn await_time_search(&mut self, reply_to: ReplyTo, unix_ns: u64) {
+        // Acknowledged events can still be in the mapped tail, which the reader doesn't search.
+        let after = self.cx.log.applied().index.min(self.cx.raft.stable_index());
+        if after <= self.cx.log.readable().index {
+            return self.start_time_search(reply_to, unix_ns);
+        }
+        self.window_ends.push_back(WindowEnd { reply_to, unix_ns, after, needs_leader: false });
+    }
+
+    fn start_time_search(&mut self, reply_to: ReplyTo, unix_ns: u64) {
         let ReadableEnd { index: upto, last_offset } = self.cx.log.readable();
         let purpose = CatchUpPurpose::Time { reply_to, unix_ns, next_offset: last_offset.next() };
         // A search has no peer and no range of bytes, so `peer` and `bytes_max` only fill the request.
@@ -84,15 +95,21 @@ impl<C: Clock> Batcher<C> {
         if self.cx.log.written_unix_ns() < unix_ns && self.publishing.has_capacity(&self.cx) {
             self.publishing.append_request(&mut self.cx, encode_noop);
         }
-        self.window_ends.push_back(WindowEnd { reply_to, unix_ns, after: self.cx.log.last().index });
+        self.window_ends.push_back(WindowEnd {
+            reply_to,
+            unix_ns,
+            after: self.cx.log.last().index,
+            needs_leader: true,
+        });
     }
 
     /// Answers the requests whose entries are committed and readable.
     pub(in super::super) fn answer_window_ends(&mut self) {
         let is_leader = self.cx.raft.is_leader();
         let readable = self.cx.log.readable().index;
-        while let Some(end) = self.window_ends.pop_front_if(|end| !is_leader || end.after <= readable) {
-            match is_leader {
+        let can_answer = |end: &WindowEnd| is_leader || !end.needs_leader;
+        while let Some(end) = self.window_ends.pop_front_if(|end| !can_answer(end) || end.after <= readable) {
+            match can_answer(&end) {
                 true => self.start_time_search(end.reply_to, end.unix_ns),
                 false => self.cx.reply(BatcherReply::NotLeader { connection: end.reply_to.connection }),
             }

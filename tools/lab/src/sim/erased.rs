@@ -37,7 +37,7 @@ fn find_old_entry(node: &SimNode, before: Offset, checks_parts: bool) -> Option<
     };
     let is_of_log = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        name == "spare" || name.starts_with("seg-") || name.starts_with("free-")
+        name == "spare" || name == "tail" || name.starts_with("seg-") || name.starts_with("free-")
     };
     node.disk.files().into_iter().filter(is_of_log).find_map(|path| {
         let bytes = node.disk.bytes(&path);

@@ -50,6 +50,8 @@ mod hold;
 #[allow(dead_code)]
 #[path = "../../../../src/base/ids.rs"]
 mod ids;
+#[path = "../../../../src/agent/rings/local_flag.rs"]
+mod local_flag;
 #[path = "../../../../src/net/shared_memory/positions.rs"]
 mod positions;
 #[allow(dead_code)]

@@ -98,6 +98,11 @@ pub fn fence(order: Ordering) {
     run_delayed_store();
 }
 
+pub fn current_thread() -> usize {
+    let hasher = std::hash::BuildHasherDefault::<std::hash::DefaultHasher>::default();
+    std::hash::BuildHasher::hash_one(&hasher, loom::thread::current().id()) as usize | 1
+}
+
 macro_rules! atomic {
     ($name:ident, $value:ty) => {
         #[derive(Debug, Default)]

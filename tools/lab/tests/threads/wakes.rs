@@ -253,6 +253,41 @@ fn only_notified_agents_run() {
     assert_eq!(taken, [0, 1]);
 }
 
+/// An agent gets an item from its own thread, without a fence, and one from another thread.
+fn own_and_other_thread_notify() {
+    let Consumer { wake: of_thread, event, .. } = Consumer::new();
+    let of_agent = of_thread.for_one_consumer();
+    of_agent.claim();
+    let [(mut own, first), (mut other, second)] =
+        [(); 2].map(|()| ring(1, of_agent.clone(), Counter::default()));
+    let mut receivers = [first, second];
+    let producer = thread::spawn(move || push(&mut other, 1..2));
+    assert!(of_agent.take_notification(), "a new consumer must look at its rings");
+    let mut taken = Vec::from_iter(receivers[1].pop());
+    push(&mut own, 0..1);
+    while taken.len() < 2 {
+        of_thread.announce_sleep();
+        if of_agent.take_notification() {
+            taken.extend(receivers.iter_mut().filter_map(RingReceiver::pop));
+        } else {
+            event.wait();
+        }
+        of_thread.announce_awake();
+    }
+    producer.join().unwrap();
+    taken.sort_unstable();
+    assert_eq!(taken, [0, 1]);
+}
+
+#[test]
+fn local_notification_hides_no_other() {
+    check(Model {
+        name: "own and other thread notify",
+        preemptions: Some(3),
+        run: own_and_other_thread_notify,
+    });
+}
+
 #[test]
 fn skipped_agent_misses_no_item() {
     check(Model { name: "only notified agents run", preemptions: Some(3), run: only_notified_agents_run });

@@ -171,16 +171,14 @@ impl Site<'_> {
             let archive = Archive::new(disk, &dir, self.shape.archive);
             let (services, of_batcher, of_reader) =
                 SimService::start_all(self, &batcher.commit_tail, control);
+            let mut store = booted.store;
+            // Like nodes that spin.
+            if !self.seed.is_multiple_of(4) {
+                store.want_mapped_tail();
+            }
             Core::Serving(Box::new(Serving {
                 services,
-                writer: LogWriter::new(
-                    booted.store,
-                    durability,
-                    clock.clone(),
-                    writer,
-                    control.clone(),
-                    counters,
-                ),
+                writer: LogWriter::new(store, durability, clock.clone(), writer, control.clone(), counters),
                 batcher: Batcher::new(
                     self.batcher_settings(),
                     booted.start,

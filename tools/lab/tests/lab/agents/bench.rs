@@ -165,9 +165,13 @@ pub fn batch_after(last: &Entry, term: u64, sequence: u64, body_bytes: usize) ->
 }
 
 pub fn formatted(seed: u64) -> SimDisk {
+    formatted_with(seed, &first_entry())
+}
+
+pub fn formatted_with(seed: u64, first: &Entry) -> SimDisk {
     let disk = SimDisk::new(seed);
     let identity = Identity { cluster_id: ClusterId(0xc1), node_id: n(1), incarnation: Incarnation(0x1ca4) };
-    format(&disk, data_dir(), identity, Some(&first_entry()), &options()).unwrap();
+    format(&disk, data_dir(), identity, Some(first), &options()).unwrap();
     disk
 }
 
@@ -176,6 +180,23 @@ pub fn request(message: &ClientMessage<'_>) -> BatcherRequest {
     let mut frame = Vec::new();
     message.encode(GroupId(0), &mut frame);
     BatcherRequest::message(CLIENT, None, Protocol::Current, split_frame(&frame).unwrap().unwrap().0)
+}
+
+pub fn settings(identity: Identity, limits: BatcherLimits) -> BatcherSettings {
+    BatcherSettings {
+        cluster_id: identity.cluster_id,
+        node_id: n(1),
+        incarnation: identity.incarnation,
+        batch: BatchLimits { events_max: 64, bytes_max: 24 << 10, delay_max_ns: NS_PER_MS },
+        election: ElectionSettings::default(),
+        retention: RetentionSettings::default(),
+        producers_names_max: 4,
+        cluster_version_max: CLUSTER_VERSION_MAX,
+        listed: BTreeMap::new(),
+        seed: 1,
+        limits,
+        version: "test",
+    }
 }
 
 /// Node 1's batcher and the other ends of its rings.
@@ -219,20 +240,7 @@ impl Bench {
         let rings = make_rings::<(), SimFile>(&[n(2), n(3)], |_| WakeHandle::none(), &counters);
         let clock = TestClock::default();
         clock.mono_ns.set(1_000_000);
-        let settings = BatcherSettings {
-            cluster_id: booted.identity.cluster_id,
-            node_id: n(1),
-            incarnation: booted.identity.incarnation,
-            batch: BatchLimits { events_max: 64, bytes_max: 24 << 10, delay_max_ns: NS_PER_MS },
-            election: ElectionSettings::default(),
-            retention: RetentionSettings::default(),
-            producers_names_max: 4,
-            cluster_version_max: CLUSTER_VERSION_MAX,
-            listed: BTreeMap::new(),
-            seed: 1,
-            limits,
-            version: "test",
-        };
+        let settings = settings(booted.identity, limits);
         let disk_progress = booted.start.disk_progress.clone();
         let batcher =
             Batcher::new(settings, booted.start, clock.clone(), rings.batcher, control.clone(), &counters);
@@ -304,6 +312,7 @@ impl Bench {
                 | LogCommand::LimitSegmentAge(_)
                 | LogCommand::FreeSpace
                 | LogCommand::EndSegment
+                | LogCommand::AllowMappedTail
                 | LogCommand::Purge(_)
                 | LogCommand::Reserve(_)
                 | LogCommand::NoteReplacedLog(_) => {}

@@ -22,7 +22,7 @@ use super::pipe::{PipeNet, PipeStream, pipe};
 /// Capacity of the ring to the batcher.
 const REQUESTS: usize = 4096;
 
-fn server_info() -> ServerInfo {
+pub fn server_info() -> ServerInfo {
     ServerInfo {
         node_id: n(1),
         group: GroupId(0),

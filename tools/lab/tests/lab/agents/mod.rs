@@ -17,4 +17,5 @@ mod producers;
 mod reads;
 mod repair;
 mod rollback;
+mod round_trip;
 mod times;

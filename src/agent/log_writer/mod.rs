@@ -1,6 +1,6 @@
 //! The log writer: it writes the log, the hard state and the checkpoints. It has its own thread in every mode, because it waits for
 //! `fdatasync`. Entries that arrive during a flush are written together by the next one (rule 7).
-//! In `shared` mode, the thread `node` may write entries with it (decision 0024).
+//! In `shared` mode, the thread `node` may write entries with it (`inline.rs`).
 //!
 //! In a `memory` cluster, the thread `sync` waits instead, and this one continues writing.
 //!
@@ -12,14 +12,16 @@
 //! The *reserve* is disk space that is set aside for a full disk. A *purge* removes erased events from recycled files. *Catalog
 //! changes* notify the reader of new and removed segments.
 
+mod inline;
+
 use std::collections::VecDeque;
 
-use super::Agent;
-use super::counter_set::counter_set;
-use super::rings::LogWriterRings;
-use super::rings::backlog::Backlog;
-use super::rings::commands::{Installation, LogCommand, LogEvent};
-use super::rings::control::{Control, Fatal};
+use crate::agent::Agent;
+use crate::agent::counter_set::counter_set;
+use crate::agent::rings::LogWriterRings;
+use crate::agent::rings::backlog::Backlog;
+use crate::agent::rings::commands::{Installation, LogCommand, LogEvent};
+use crate::agent::rings::control::{Control, Fatal};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::LogIndex;
 use crate::base::net::Readiness;
@@ -80,6 +82,8 @@ counter_set!(LogWriterCounters {
     checkpoints = "log_writer_checkpoints",
     // Writes of the thread `node`. With `disk`, each has a single entry.
     inline_writes = "log_writer_single_entries",
+    // Those of them that have only copied entries into the mapped tail.
+    tail_copies = "log_writer_tail_copies",
 });
 
 /// How far the log is written and flushed.
@@ -253,55 +257,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         self.durability
     }
 
-    /// Whether the batcher's thread should call [`Self::write_inline`]: an entry waits, and one quick write stores it.
-    /// `bytes_max` limits writes without a flush.
-    pub fn can_write_inline(&self, bytes_max: usize, now_ns: u64) -> bool {
-        let Some(LogCommand::Append(entry)) = self.rings.from_batcher.peek() else { return false };
-        let count = self.rings.from_batcher.len();
-        let is_quick = match self.durability {
-            // A leader usually must not wait for a flush, because its followers can commit the entry without it.
-            Durability::Disk => {
-                count == 1 && self.rings.commit_tail.is_disk_awaited() && !self.store.has_background_work()
-            }
-            Durability::Memory => count * entry.len_bytes() <= bytes_max && !self.is_sync_late(now_ns),
-        };
-        is_quick
-            && !self.failed
-            && self.waiting.is_empty()
-            && self.retry_at_ns.is_none()
-            && self.are_writes_quick()
-            && !self.store.needs_roll(entry)
-    }
-
     const fn are_writes_quick(&self) -> bool {
         self.slow_writes.count_ones() < SLOW_WRITES_LIMIT
-    }
-
-    /// Makes the next entries stable and reports them. Other work would delay the acknowledgement, so it waits for the next
-    /// turn. Returns whether that turn is due now.
-    pub fn write_inline(&mut self, bytes_max: usize, now_ns: u64) -> bool {
-        self.counters.inline_writes.increment();
-        self.plan_idle_work(now_ns, IDLE_AFTER_NS);
-        if let Err(error) = self.take_entries(bytes_max, now_ns).and_then(|()| self.write()) {
-            self.handle_error(&error, now_ns);
-            return true;
-        }
-        self.is_background_due = self.durability == Durability::Memory;
-        !self.rings.from_batcher.is_empty() || self.is_stalled() || self.store.has_next_step()
-    }
-
-    /// Takes entries until another command or a new segment would follow.
-    fn take_entries(&mut self, bytes_max: usize, now_ns: u64) -> Result<(), LogError> {
-        let mut bytes = 0;
-        while bytes < bytes_max
-            && matches!(self.rings.from_batcher.peek(), Some(LogCommand::Append(next)) if !self.store.needs_roll(next))
-            && let Some(LogCommand::Append(entry)) = self.rings.from_batcher.pop()
-        {
-            bytes += entry.len_bytes();
-            self.store.append(entry)?;
-        }
-        self.count_bytes(bytes, now_ns);
-        Ok(())
     }
 
     fn handle_error(&mut self, error: &LogError, now_ns: u64) {
@@ -347,7 +304,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             work += self.send_reports();
         }
 
-        if commands > 0 {
+        if commands > 0 || self.store.has_entries_in_tail() {
             self.write()?;
             self.plan_idle_work(now_ns, idle_after_ns);
         }
@@ -507,6 +464,10 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             LogCommand::NoteReplacedLog(replaced) => (self.store.note_replaced_log(replaced), 0),
             LogCommand::EndSegment => {
                 self.store.end_segment();
+                (Ok(()), 0)
+            }
+            LogCommand::AllowMappedTail => {
+                self.store.allow_mapped_tail();
                 (Ok(()), 0)
             }
             LogCommand::LimitSegmentAge(limit_ns) => {
