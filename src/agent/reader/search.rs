@@ -304,7 +304,7 @@ impl<D: Disk> Search<'_, D> {
             end = end.min(if list.first_offset > first { list.first_offset } else { list.next_offset });
         }
         let has_more = read_piece(self.log, self.request, first, |entry| {
-            counts.add_entry(entry, first, &is_wanted);
+            counts.add_entry(entry, first, is_wanted);
             found.next_offset = entry.header().next_offset();
             found.next_offset < end && counts.encoded_bytes() < TOPIC_ROWS_BYTES
         })?;
