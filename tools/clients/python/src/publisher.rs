@@ -81,7 +81,7 @@ impl Publisher {
     ) -> PyResult<Option<AsyncCall>> {
         let publisher = self.get()?;
         Options { attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
-            calls.try_start(|| {
+            calls.try_start(Some(std::ptr::from_ref(self).addr()), || {
                 let sequence = publisher.try_start_publish(event).map_err(to_exception)?;
                 let publisher = publisher.clone();
                 Ok(sequence.map(|sequence| move || publisher.finish_publish(sequence).map(Ack::from)))

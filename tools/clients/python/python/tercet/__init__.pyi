@@ -916,8 +916,8 @@ class _AsyncCall(Generic[_Result_co]):
     @property
     def id(self) -> int:
         """Its number among the calls of its loop."""
-    def cancel(self) -> None:
-        """Ends the call's wait soon, as Ctrl-C would."""
+    def cancel(self) -> bool:
+        """Ends the call's wait soon, as Ctrl-C would. True: until its end, it may still send a request."""
 
 @final
 class _AsyncCalls:

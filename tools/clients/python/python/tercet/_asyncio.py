@@ -113,9 +113,8 @@ class LoopCalls:
         try:
             result: _Result = await future
         except asyncio.CancelledError:
-            call.cancel()
             # Otherwise the call could still send its write after a later one of this task.
-            if call.id in self._futures:
+            if call.cancel() and call.id in self._futures:
                 self._futures[call.id] = loop.create_future()
                 await self._futures[call.id]
             raise
