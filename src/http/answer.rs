@@ -3,13 +3,15 @@
 //! A client must not take a broken answer for a complete answer. So a stream gets its end mark only from `finish`. A client that is
 //! still sending can lose its answer when the socket closes, so `close` first reads and discards the rest.
 
-use std::io::{self, Read, Write};
+use std::io::{self, IoSlice, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::retry_on_intr;
+use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 use socket2::SockRef;
 
 use super::reader::{Body, Incoming};
@@ -86,8 +88,13 @@ impl Exchange {
         }
         let framing = format!("Content-Length: {}\r\n", body.len());
         let has_body = self.request.method != "HEAD" && !status.starts_with("304");
-        let answer = self.encode(status, content_type, &framing, if has_body { body } else { &[] });
-        (&*self.stream).write_all(&answer)?;
+        let head = self.head(status, content_type, &framing);
+        let mut parts =
+            &mut [IoSlice::new(head.as_bytes()), IoSlice::new(if has_body { body } else { &[] })][..];
+        while !parts.is_empty() {
+            let count = retry_on_intr(|| send_parts(&self.stream, parts))?;
+            IoSlice::advance_slices(&mut parts, count);
+        }
         self.is_answered = true;
         Ok(())
     }
@@ -106,14 +113,13 @@ impl Exchange {
         // Otherwise, nginx holds the parts back.
         self.add_header("X-Accel-Buffering", "no");
         let framing = if is_chunked { "Transfer-Encoding: chunked\r\n" } else { "" };
-        let head = self.encode("200 OK", content_type, framing, &[]);
-        (&*self.stream).write_all(&head)?;
+        let head = self.head("200 OK", content_type, framing);
+        (&*self.stream).write_all(head.as_bytes())?;
         let buffer = vec![0; CHUNK_HEAD];
         Ok(Stream { exchange: self, buffer, is_chunked })
     }
 
-    /// The head of the answer, followed by `body`.
-    fn encode(&mut self, status: &str, content_type: &str, framing: &str, body: &[u8]) -> Vec<u8> {
+    fn head(&mut self, status: &str, content_type: &str, framing: &str) -> String {
         self.has_started = true;
         // The unread rest of a body would be taken for the next request.
         self.is_last |= !self.incoming.is_complete.load(Ordering::SeqCst);
@@ -124,21 +130,8 @@ impl Exchange {
                 Vec::from_iter(self.headers.lines().filter_map(|line| line.split(':').next())).join(", ");
             self.add_header("Access-Control-Expose-Headers", &names);
         }
-        let head = [
-            "HTTP/1.1 ",
-            status,
-            "\r\nContent-Type: ",
-            content_type,
-            "\r\n",
-            framing,
-            &self.headers,
-            end,
-            "\r\n",
-        ];
-        let mut answer = Vec::with_capacity(head.iter().map(|part| part.len()).sum::<usize>() + body.len());
-        head.iter().for_each(|part| answer.extend_from_slice(part.as_bytes()));
-        answer.extend_from_slice(body);
-        answer
+        ["HTTP/1.1 ", status, "\r\nContent-Type: ", content_type, "\r\n", framing, &self.headers, end, "\r\n"]
+            .concat()
     }
 
     /// Whether the client has closed the connection.
@@ -225,6 +218,11 @@ impl Write for Stream<'_> {
         self.buffer.truncate(CHUNK_HEAD);
         Ok(())
     }
+}
+
+/// Unlike `write_vectored`, this raises no SIGPIPE in a program that embeds a node.
+fn send_parts(stream: &TcpStream, parts: &[IoSlice<'_>]) -> rustix::io::Result<usize> {
+    sendmsg(stream, parts, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL)
 }
 
 fn date() -> String {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use tempfile::SpooledTempFile;
+use tempfile::{SpooledData, SpooledTempFile};
 
 use super::error::{TOO_LARGE, WebError};
 use crate::base::budget::{Budget, Share};
@@ -127,9 +127,14 @@ pub fn read_body(
     }
 
     let share = part.finish(budget, 1).map_err(WebError::limit_reached)?;
-    let mut bytes = Vec::with_capacity(part.len);
-    part.bytes.read_to_end(&mut bytes)?;
-    Ok((bytes, share))
+    match part.bytes.into_inner() {
+        SpooledData::InMemory(bytes) => Ok((bytes.into_inner(), share)),
+        SpooledData::OnDisk(mut file) => {
+            let mut bytes = Vec::with_capacity(part.len);
+            file.read_to_end(&mut bytes)?;
+            Ok((bytes, share))
+        }
+    }
 }
 
 /// A reader of a body that returns lines only when they are complete and have a share of the budget.
