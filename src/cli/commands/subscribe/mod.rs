@@ -113,6 +113,7 @@ const STDOUT_BYTES: usize = 256 << 10;
 const SETTLE_TIME: Duration = Duration::from_millis(100);
 
 pub fn run(options: &SubscribeOptions) -> Outcome {
+    crate::cli::terminal::heap::keep_freed_memory();
     let from = ReadFrom::parse("--from", options.from.as_deref().unwrap_or("earliest"))?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet subscribe", NO_PROGRESS_TIMEOUT)?;
     // Otherwise the library would print these warnings as lines of a log.
