@@ -140,7 +140,7 @@ impl<N: Net, T: Default> Clients<N, T> {
     }
 
     /// Closes a client that was taken, and returns its state.
-    pub fn close(&mut self, mut client: Boxed<N, T>) -> T {
+    pub fn close(&mut self, mut client: Client<N::Stream, T>) -> T {
         let _ = self.net.deregister(&mut client.connection.stream);
         client.connection.stream.shutdown();
         if client.protocol == Protocol::Previous {

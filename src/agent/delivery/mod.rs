@@ -133,7 +133,7 @@ impl<N: Net> Agent for Delivery<N> {
     fn do_work(&mut self, now_ns: u64, readiness: &[Readiness]) -> usize {
         let mut work = self.take_subscribers();
         for subscriber in self.clients.take_changed() {
-            self.close(subscriber);
+            self.close(*subscriber);
             work += 1;
         }
         work += self.take_notices();
@@ -214,7 +214,7 @@ impl<N: Net> Delivery<N> {
                 DeliveryNotice::Committed(entry) => self.source.window.push(entry),
                 DeliveryNotice::CloseClients => {
                     for subscriber in self.clients.take_all_but_control() {
-                        self.close(subscriber);
+                        self.close(*subscriber);
                     }
                 }
                 DeliveryNotice::Leadership { term, leader } => {
@@ -256,7 +256,7 @@ impl<N: Net> Delivery<N> {
         }
 
         if must_close || subscriber.is_closing || self.is_too_slow(&subscriber) {
-            self.close(subscriber);
+            self.close(*subscriber);
             return 1;
         }
         // The socket took everything, so no event will announce that it is writable.
@@ -273,7 +273,7 @@ impl<N: Net> Delivery<N> {
             > self.limits.outbox_bytes_limit + FRAME_BYTES_MAX + (1 << 20)
     }
 
-    fn close(&mut self, subscriber: Box<Subscriber<N::Stream>>) {
+    fn close(&mut self, subscriber: Subscriber<N::Stream>) {
         self.clients.close(subscriber);
         self.rings.subscribers.leave();
     }

@@ -151,7 +151,7 @@ impl<N: Net> Agent for Dispatcher<N> {
         self.now_ns = now_ns;
         let mut work = self.accept_clients();
         for client in self.clients.take_changed() {
-            self.close(client);
+            self.close(*client);
             work += 1;
         }
         work += self.take_replies();
@@ -282,7 +282,7 @@ impl<N: Net> Dispatcher<N> {
             }
             BatcherReply::CloseClients => {
                 for client in self.clients.take_all_but_control() {
-                    self.close(client);
+                    self.close(*client);
                 }
             }
             BatcherReply::Taken { bytes } => self.publish_bytes = self.publish_bytes.saturating_sub(bytes),
@@ -448,7 +448,7 @@ impl<N: Net> Dispatcher<N> {
             must_close = true;
         }
         if must_close || client.is_closing {
-            self.close(client);
+            self.close(*client);
             return work + 1;
         }
 
@@ -481,7 +481,7 @@ impl<N: Net> Dispatcher<N> {
         }
     }
 
-    fn close(&mut self, client: Box<Client<N::Stream>>) {
+    fn close(&mut self, client: Client<N::Stream>) {
         let connection = client.id;
         let purpose = client.purpose;
         let ClientState { mut uncommitted, mut outputs, consumers, .. } = self.clients.close(client);
