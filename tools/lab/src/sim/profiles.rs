@@ -278,6 +278,15 @@ const STORAGE: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "mapped-tail",
+        about: "events of a `memory` cluster are erased, and its nodes are killed with entries in their mapped tails",
+        features: &[Feature::Memory, Feature::Archive],
+        faults: &[fault::KILL],
+        adjust: delete_soon,
+        reaches: &["archive_written"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "erasures",
         about: "events are erased all the time while nodes go down, and the rules remember only three erasures",
         features: &[Feature::Archive],
