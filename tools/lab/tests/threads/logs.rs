@@ -176,7 +176,7 @@ fn readable_means_published() {
     batcher.join().unwrap();
 }
 
-/// Like `agent/log_writer.rs` and `agent/reader/`: the writer sends a segment to the reader, then reports to the
+/// Like `agent/log_writer/` and `agent/reader/`: the writer sends a segment to the reader, then reports to the
 /// batcher. The batcher requests the reported entries from the reader. `again`: the reader checks for new segments
 /// after each request.
 fn news_before_requests(again: bool) {
