@@ -12,6 +12,7 @@ import datetime
 import decimal
 import faulthandler
 import fractions
+import gc
 import importlib
 import inspect
 import multiprocessing
@@ -581,6 +582,39 @@ class Asyncio(unittest.TestCase):
 
         asyncio.run(main())
         self.assertEqual(read("cancelled"), [b"1", b"2"])
+
+    def test_waiting_reads_let_their_write_pass(self) -> None:
+        async def main() -> None:
+            table = CLUSTER.table("awaited-later")
+            offset = table.put("a", "1") + 1
+            reads = [table.get_async("a", offset=offset) for _ in range(60)]
+            *rows, _ = await asyncio.gather(*reads, table.put_async("b", "2"))
+            self.assertEqual(rows, [table.get("a")] * 60)
+
+        asyncio.run(main())
+
+    def test_awaited_calls_share_their_timeout(self) -> None:
+        async def main() -> set[type]:
+            cluster = tercet.Cluster(timeout=1)
+            table = cluster.table("awaited-outage")
+            with cluster.publisher() as publisher, silent_node():
+                # With a timeout for each call, this would take over an hour.
+                events = [publisher.publish_async("outage", "1") for _ in range(5000)]
+                reads = [table.get_async("a") for _ in range(500)]
+                return set(map(type, await asyncio.gather(*events, *reads, return_exceptions=True)))
+
+        self.assertEqual(asyncio.run(main()), {tercet.NotAcknowledged, tercet.Unavailable})
+
+    def test_ended_loop_is_released(self) -> None:
+        async def main(publisher: tercet.Publisher) -> None:
+            unfinished = asyncio.create_task(publisher.publish_async("released", "1"))
+            await asyncio.sleep(0)
+            self.assertFalse(unfinished.done())
+
+        with CLUSTER.publisher() as publisher, silent_node():
+            asyncio.run(main(publisher))
+        gc.collect()
+        self.assertEqual(len(importlib.import_module("tercet._asyncio")._calls), 0)
 
     def test_loop_serves_all_clients(self) -> None:
         async def count(subscriber: tercet.Subscriber) -> int:

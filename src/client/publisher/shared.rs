@@ -89,9 +89,15 @@ impl SharedPublisher {
         Ok(sequence.map(|sequence| sequence.0))
     }
 
+    /// With a `failure`, this doesn't wait for an acknowledgement that is still missing.
     #[doc(hidden)]
-    pub fn finish_publish(&self, sequence: u64) -> Result<Ack, Error> {
-        self.wait_for_ack(self.0.lock()?, Sequence(sequence))
+    pub fn finish_publish(&self, sequence: u64, failure: Option<Error>) -> Result<Ack, Error> {
+        let mut engine = self.0.lock()?;
+        if let Some(reason) = failure.filter(|_| engine.outbox().first() <= Sequence(sequence)) {
+            engine.queue.requests.awaited.retain(|awaited| *awaited != Sequence(sequence));
+            return Err(Error::NotAcknowledged { sequence, reason: Box::new(reason) });
+        }
+        self.wait_for_ack(engine, Sequence(sequence))
     }
 
     /// Waits until the oldest event has left a full window.

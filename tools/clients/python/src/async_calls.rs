@@ -3,14 +3,18 @@
 //! `asyncio.to_thread` has only a few threads, so only a few writes share a flush. More Python threads would mostly wait for the global
 //! lock. Here native threads wait for the cluster. The loop watches one descriptor, and takes all finished calls at once.
 //!
-//! The events of one publisher are acknowledged in order, so their calls share a thread, as a *lane*. If one of them waits for long, the
-//! others get their own threads, because each has its own timeout and can be cancelled.
+//! The events of one publisher are acknowledged in order, so their calls share a thread, as a *lane*.
+//!
+//! A call's timeout begins only when it gets a thread. So a call that reaches its timeout passes its error to the calls of the same client
+//! that have waited as long for a thread.
 
+use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,57 +27,54 @@ use crate::error::to_exception;
 use crate::log::pass_on;
 
 /// Further calls wait for a thread. Each call of a table needs its own connections, and more of them would gain nothing.
-const THREADS_MAX: usize = 48;
+const BUSY_THREADS_MAX: usize = 48;
+/// Calls that wait for long don't count as busy, because the next call may be the one that they wait for.
+const THREADS_MAX: usize = 256;
 /// A thread ends after this time without a call.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const LONG_WAIT: Duration = Duration::from_millis(50);
 
-type Work = Box<dyn FnOnce() -> Outcome + Send>;
+/// Gets the error with which it must end at once, if there is one. Also returns the reason if the call has reached its timeout.
+type Work = Box<dyn FnOnce(Option<Error>) -> (Outcome, Option<Error>) + Send>;
 /// Makes the result of a call, on the thread of the loop.
 type Outcome = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
-/// Equal for calls that end in the order of their starts.
-pub type Lane = usize;
+/// The address of the object that makes a call.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Caller(usize);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Waiting,
-    Running,
-    Cancelled,
+impl Caller {
+    pub fn of<T>(object: &T) -> Self {
+        Self(std::ptr::from_ref(object).addr())
+    }
 }
 
 /// The part of a call that its task and its thread share.
-struct Progress {
-    stage: Mutex<Stage>,
-    /// The call has sent its request before it got a thread. So it always runs, and its cancellation changes nothing in the cluster.
-    has_sent: bool,
-}
-
-impl Progress {
-    /// False: the call must not run.
-    fn begin(&self) -> bool {
-        let mut stage = lock(&self.stage);
-        if *stage == Stage::Waiting {
-            *stage = Stage::Running;
-        }
-        *stage == Stage::Running || self.has_sent
-    }
+enum Stage {
+    Waiting,
+    Running,
+    /// The call was cancelled, or has inherited a timeout.
+    Ended(Error),
 }
 
 struct Job {
     id: u64,
-    lane: Option<Lane>,
+    caller: Caller,
+    /// The call has already sent its request, and is in the lane of its caller.
+    has_sent: bool,
+    created: Instant,
     work: Work,
-    progress: Arc<Progress>,
+    stage: Arc<Mutex<Stage>>,
 }
 
 #[derive(Default)]
 struct Jobs {
     waiting: VecDeque<Job>,
     /// For each lane whose first job waits or runs: the later jobs.
-    lanes: HashMap<Lane, VecDeque<Job>>,
+    lanes: HashMap<Caller, VecDeque<Job>>,
     threads: usize,
     idle_threads: usize,
+    long_waits: usize,
 }
 
 struct Shared {
@@ -82,30 +83,28 @@ struct Shared {
     finished: Mutex<Vec<(u64, Outcome)>>,
     /// A byte on this socket wakes the loop.
     waker: UnixStream,
+    is_loop_gone: AtomicBool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The reason of a call that has reached its timeout.
+fn find_timeout(error: &Error) -> Option<Error> {
+    match error {
+        Error::NotAcknowledged { reason, .. } | Error::UnknownResult { reason } => find_timeout(reason),
+        _ => error.is_temporary().then(|| error.clone()),
+    }
+}
+
 impl Shared {
     fn run_jobs(self: &Arc<Self>) {
         let mut next = None;
-        while let Some(Job { id, lane, work, progress }) = next.or_else(|| self.wait_for_job()) {
-            let shared = Arc::clone(self);
-            let started = Instant::now();
-            let is_wanted = progress.begin();
-            let check = move || {
-                if started.elapsed() >= LONG_WAIT {
-                    lane.into_iter().for_each(|lane| shared.spread_lane(lane));
-                    // A long wait logs its reason, and only the loop can pass that on.
-                    shared.wake_loop();
-                }
-                *lock(&progress.stage) != Stage::Cancelled
-            };
-            let outcome: Outcome =
-                if is_wanted { run_for_task(Box::new(check), work) } else { Box::new(|py| Ok(py.None())) };
-            next = lane.and_then(|lane| self.continue_lane(lane));
+        while let Some(job) = next.or_else(|| self.wait_for_job()) {
+            let Job { id, caller, has_sent, .. } = job;
+            let outcome = self.run_job(job);
+            next = has_sent.then(|| self.continue_lane(caller)).flatten();
             let mut finished = lock(&self.finished);
             finished.push((id, outcome));
             let is_first = finished.len() == 1;
@@ -116,29 +115,67 @@ impl Shared {
         }
     }
 
-    fn continue_lane(&self, lane: Lane) -> Option<Job> {
+    fn run_job(self: &Arc<Self>, Job { caller, work, stage, .. }: Job) -> Outcome {
+        let failure = match std::mem::replace(&mut *lock(&stage), Stage::Running) {
+            Stage::Ended(error) => Some(error),
+            Stage::Waiting | Stage::Running => None,
+        };
+        let started = Instant::now();
+        let is_long = Rc::new(Cell::new(false));
+        let check = {
+            let shared = Arc::clone(self);
+            let is_long = Rc::clone(&is_long);
+            move || {
+                if started.elapsed() >= LONG_WAIT {
+                    if !is_long.replace(true) {
+                        shared.note_long_wait();
+                    }
+                    // A long wait logs its reason, and only the loop can pass that on.
+                    shared.wake_loop();
+                }
+                matches!(*lock(&stage), Stage::Running)
+            }
+        };
+        let (outcome, timeout) = run_for_task(Box::new(check), || work(failure));
+        if is_long.get() {
+            lock(&self.jobs).long_waits -= 1;
+        }
+        if let Some(reason) = timeout.filter(|_| started.elapsed() >= LONG_WAIT) {
+            self.pass_on_timeout(caller, started + LONG_WAIT, &reason);
+        }
+        outcome
+    }
+
+    fn note_long_wait(self: &Arc<Self>) {
         let mut jobs = lock(&self.jobs);
-        let next = jobs.lanes.get_mut(&lane)?.pop_front();
+        jobs.long_waits += 1;
+        if !jobs.waiting.is_empty() {
+            // The caller's thread exists, so this can't fail.
+            let _ = self.provide_thread(&mut jobs);
+        }
+    }
+
+    fn pass_on_timeout(&self, caller: Caller, created_before: Instant, reason: &Error) {
+        let jobs = lock(&self.jobs);
+        let waiting = jobs.waiting.iter().chain(jobs.lanes.get(&caller).into_iter().flatten());
+        for job in waiting.filter(|job| job.caller == caller && job.created < created_before) {
+            *lock(&job.stage) = Stage::Ended(reason.clone());
+        }
+    }
+
+    fn continue_lane(&self, caller: Caller) -> Option<Job> {
+        let mut jobs = lock(&self.jobs);
+        let next = jobs.lanes.get_mut(&caller)?.pop_front();
         if next.is_none() {
-            jobs.lanes.remove(&lane);
+            jobs.lanes.remove(&caller);
         }
         next
     }
 
-    /// Gives each later job of the lane its own thread.
-    fn spread_lane(self: &Arc<Self>, lane: Lane) {
-        let mut jobs = lock(&self.jobs);
-        for job in jobs.lanes.get_mut(&lane).map(std::mem::take).unwrap_or_default() {
-            // The caller's thread exists, so this can't fail.
-            let _ = self.provide_thread(&mut jobs);
-            jobs.waiting.push_back(Job { lane: None, ..job });
-            self.has_job.notify_one();
-        }
-    }
-
     /// Starts a thread for one more waiting job, if that is needed and possible. Fails only if there is no thread at all.
     fn provide_thread(self: &Arc<Self>, jobs: &mut Jobs) -> io::Result<()> {
-        if jobs.waiting.len() < jobs.idle_threads || jobs.threads >= THREADS_MAX {
+        let threads_max = THREADS_MAX.min(BUSY_THREADS_MAX + jobs.long_waits);
+        if jobs.waiting.len() < jobs.idle_threads || jobs.threads >= threads_max {
             return Ok(());
         }
         let shared = Arc::clone(self);
@@ -151,7 +188,8 @@ impl Shared {
     fn wait_for_job(&self) -> Option<Job> {
         let mut jobs = lock(&self.jobs);
         jobs.idle_threads += 1;
-        let waited = self.has_job.wait_timeout_while(jobs, IDLE_TIMEOUT, |jobs| jobs.waiting.is_empty());
+        let is_idle = |jobs: &mut Jobs| jobs.waiting.is_empty() && !self.is_loop_gone.load(Ordering::SeqCst);
+        let waited = self.has_job.wait_timeout_while(jobs, IDLE_TIMEOUT, is_idle);
         let (mut jobs, _) = waited.unwrap_or_else(PoisonError::into_inner);
         jobs.idle_threads -= 1;
         let job = jobs.waiting.pop_front();
@@ -173,21 +211,30 @@ pub struct AsyncCalls {
     last_id: AtomicU64,
 }
 
+impl Drop for AsyncCalls {
+    fn drop(&mut self) {
+        // After a fork, the lock of the jobs may be held for ever. A thread that misses this wake-up ends at its timeout.
+        self.shared.is_loop_gone.store(true, Ordering::SeqCst);
+        self.shared.has_job.notify_all();
+    }
+}
+
 /// A call that has started.
 #[pyclass(frozen, name = "_AsyncCall", module = "tercet")]
 pub struct AsyncCall {
     /// Its number among the calls of its loop.
     #[pyo3(get)]
     id: u64,
-    progress: Arc<Progress>,
+    stage: Arc<Mutex<Stage>>,
+    has_sent: bool,
 }
 
 #[pymethods]
 impl AsyncCall {
     /// Ends the call's wait soon, as Ctrl-C would. True: until its end, it may still send a request.
     fn cancel(&self) -> bool {
-        let stage = std::mem::replace(&mut *lock(&self.progress.stage), Stage::Cancelled);
-        stage == Stage::Running && !self.progress.has_sent
+        let stage = std::mem::replace(&mut *lock(&self.stage), Stage::Ended(Error::Interrupted));
+        matches!(stage, Stage::Running) && !self.has_sent
     }
 }
 
@@ -196,45 +243,53 @@ fn failed(error: io::Error) -> PyErr {
 }
 
 impl AsyncCalls {
-    /// Runs the function that `prepare` returns on another thread. `prepare` runs only if there is such a thread, and must not wait. With a
-    /// `lane`, it sends the request.
+    /// Runs the function that `prepare` returns on another thread. `prepare` runs only if there is such a thread, and must not wait. With
+    /// `has_sent`, it sends the request. The function gets the error with which it must end at once, if there is one.
     pub fn try_start<T, W>(
         &self,
-        lane: Option<Lane>,
+        caller: Caller,
+        has_sent: bool,
         prepare: impl FnOnce() -> PyResult<Option<W>>,
     ) -> PyResult<Option<AsyncCall>>
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
-        W: FnOnce() -> Result<T, Error> + Send + 'static,
+        W: FnOnce(Option<Error>) -> Result<T, Error> + Send + 'static,
     {
         let mut jobs = lock(&self.shared.jobs);
-        if !lane.is_some_and(|lane| jobs.lanes.contains_key(&lane)) {
+        let joins_lane = has_sent && jobs.lanes.contains_key(&caller);
+        if !joins_lane {
             self.shared.provide_thread(&mut jobs).map_err(failed)?;
         }
         let Some(work) = prepare()? else { return Ok(None) };
-        let work: Work = Box::new(|| {
-            let result = work();
-            Box::new(|py| result.map_err(to_exception)?.into_py_any(py))
+        let work: Work = Box::new(|failure| {
+            let result = work(failure);
+            let timeout = result.as_ref().err().and_then(find_timeout);
+            (Box::new(|py| result.map_err(to_exception)?.into_py_any(py)), timeout)
         });
         let id = self.last_id.fetch_add(1, Ordering::Relaxed);
-        let progress = Arc::new(Progress { stage: Mutex::new(Stage::Waiting), has_sent: lane.is_some() });
-        let job = Job { id, lane, work, progress: Arc::clone(&progress) };
-        if let Some(later) = lane.and_then(|lane| jobs.lanes.get_mut(&lane)) {
-            later.push_back(job);
+        let stage = Arc::new(Mutex::new(Stage::Waiting));
+        let job = Job { id, caller, has_sent, created: Instant::now(), work, stage: Arc::clone(&stage) };
+        if joins_lane {
+            jobs.lanes.entry(caller).or_default().push_back(job);
         } else {
-            jobs.lanes.extend(lane.map(|lane| (lane, VecDeque::new())));
+            jobs.lanes.extend(has_sent.then(|| (caller, VecDeque::new())));
             jobs.waiting.push_back(job);
             drop(jobs);
             self.shared.has_job.notify_one();
         }
-        Ok(Some(AsyncCall { id, progress }))
+        Ok(Some(AsyncCall { id, stage, has_sent }))
     }
 
-    pub fn start<T>(&self, work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> PyResult<AsyncCall>
+    pub fn start<T>(
+        &self,
+        caller: Caller,
+        work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+    ) -> PyResult<AsyncCall>
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        Ok(self.try_start(None, || Ok(Some(work)))?.expect("the work is there"))
+        let work = |failure: Option<Error>| failure.map_or_else(work, Err);
+        Ok(self.try_start(caller, false, || Ok(Some(work)))?.expect("the work is there"))
     }
 }
 
@@ -244,8 +299,13 @@ impl AsyncCalls {
     fn new() -> PyResult<Self> {
         let (waker, woken) = UnixStream::pair().map_err(failed)?;
         waker.set_nonblocking(true).and_then(|()| woken.set_nonblocking(true)).map_err(failed)?;
-        let shared =
-            Shared { jobs: Mutex::default(), has_job: Condvar::new(), finished: Mutex::default(), waker };
+        let shared = Shared {
+            jobs: Mutex::default(),
+            has_job: Condvar::new(),
+            finished: Mutex::default(),
+            waker,
+            is_loop_gone: AtomicBool::new(false),
+        };
         Ok(Self { shared: Arc::new(shared), woken, last_id: AtomicU64::new(0) })
     }
 

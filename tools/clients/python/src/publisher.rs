@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use client::{SharedPublisher, Timing};
 use pyo3::prelude::*;
 
-use crate::async_calls::{AsyncCall, AsyncCalls};
+use crate::async_calls::{AsyncCall, AsyncCalls, Caller};
 use crate::call::{call, release};
 use crate::error::{bad_input, to_exception};
 use crate::event::{Ack, Data, Options};
@@ -81,10 +81,12 @@ impl Publisher {
     ) -> PyResult<Option<AsyncCall>> {
         let publisher = self.get()?;
         Options { attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
-            calls.try_start(Some(std::ptr::from_ref(self).addr()), || {
+            calls.try_start(Caller::of(self), true, || {
                 let sequence = publisher.try_start_publish(event).map_err(to_exception)?;
                 let publisher = publisher.clone();
-                Ok(sequence.map(|sequence| move || publisher.finish_publish(sequence).map(Ack::from)))
+                Ok(sequence.map(|sequence| {
+                    move |failure| publisher.finish_publish(sequence, failure).map(Ack::from)
+                }))
             })
         })
     }
@@ -92,7 +94,7 @@ impl Publisher {
     /// For `publish_async`.
     fn _start_wait_for_space(&self, calls: &AsyncCalls) -> PyResult<AsyncCall> {
         let publisher = self.get()?;
-        calls.start(move || publisher.wait_for_space())
+        calls.start(Caller::of(self), move || publisher.wait_for_space())
     }
 
     /// Sends an event without waiting for its acknowledgement, and returns its sequence. Much faster than

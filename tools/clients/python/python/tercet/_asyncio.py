@@ -11,7 +11,19 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from . import BadInput, Change, Consumer, Event, Outputs, Publisher, Subscriber, Watcher, _AsyncCall, _AsyncCalls
+from . import (
+    BadInput,
+    Change,
+    Consumer,
+    Event,
+    Outputs,
+    Publisher,
+    Subscriber,
+    SystemFailure,
+    Watcher,
+    _AsyncCall,
+    _AsyncCalls,
+)
 from ._loops import check_result, check_run
 
 _Result = TypeVar("_Result")
@@ -98,13 +110,14 @@ class LoopCalls:
 
     def __init__(self) -> None:
         self.native = _AsyncCalls()
+        self.process = os.getpid()
         self._futures: dict[int, asyncio.Future[Any]] = {}
         self._queues: dict[Publisher, _Queue] = {}
 
     def take_results(self) -> None:
         for number, result in self.native.take():
-            future = self._futures.pop(number)
-            if not future.done():
+            future = self._futures.pop(number, None)
+            if future is not None and not future.done():
                 future.set_result(result)
 
     async def finish(self, call: _AsyncCall[_Result]) -> _Result:
@@ -118,6 +131,9 @@ class LoopCalls:
                 self._futures[call.id] = loop.create_future()
                 await self._futures[call.id]
             raise
+        finally:
+            # A future keeps its loop alive.
+            self._futures.pop(call.id, None)
         if isinstance(result, BaseException):
             raise result
         return result
@@ -147,4 +163,6 @@ def find_calls() -> LoopCalls:
     if (calls := _calls.get(loop)) is None:
         calls = _calls[loop] = LoopCalls()
         loop.add_reader(calls.native.fileno(), calls.take_results)
+    if calls.process != os.getpid():
+        raise SystemFailure("this event loop belongs to the parent process; start a new loop after a fork")
     return calls
