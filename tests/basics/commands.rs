@@ -10,6 +10,7 @@ use crate::cluster::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tercet::Settings;
+use tercet::base::limits::ENTRY_BYTES_MAX;
 use tercet::log::{KnownAddresses, RealDisk};
 
 const EARTHQUAKES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/earthquakes.ndjson");
@@ -470,7 +471,7 @@ fn verify_distinguishes_torn_tail_from_corruption() {
     let report = broken.json();
     assert_eq!((&report["ok"], &report["file"]), (&json!(false), &json!(segment)));
     let position = report["position"].as_u64().unwrap() as usize;
-    assert!(position <= at && at - position < 100_000, "{position} is near {at}");
+    assert!(position <= at && at - position < ENTRY_BYTES_MAX, "{position} is near {at}");
     broken.expect_line(&segment);
     let config = cluster.nodes[0].config.to_str().unwrap();
     let refused = run(&["node", "--config", config]).expect_code(4);

@@ -58,7 +58,17 @@ fn programs_end_without_a_crash_or_a_loss() {
 
 #[test]
 fn edges_of_python() {
-    let mut program = program(&root().join("tests/clients/edges.py"));
+    run_edges("tests/clients/edges.py");
+}
+
+#[test]
+fn edges_of_asyncio() {
+    run_edges("tests/clients/edges_asyncio.py");
+}
+
+fn run_edges(file: &str) {
+    let mut program = program(&root().join(file));
+    program.env("PYTHONDONTWRITEBYTECODE", "1");
     let cluster = TestCluster::start(1);
     let ledger = LedgerNode::start();
     let trimmed = TestCluster::start_trimmed();

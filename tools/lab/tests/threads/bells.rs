@@ -71,6 +71,7 @@ impl Process {
 
     fn read(&self) -> u8 {
         self.sleep_until(|changes| changes.has_new_bytes);
+        assert_eq!(self.positions.peek_unread(self.sides()).bytes, 1);
         let region = self.positions.begin_read(self.sides(), 1).unwrap();
         assert_eq!(region.bytes, 1);
         // SAFETY: see `Shared`.

@@ -64,7 +64,8 @@ impl Node {
         let mut rings = make_rings::<PipeStream, SimFile>(&[], |_| WakeHandle::none(), &counters);
         let (stream, client) = pipe(usize::MAX);
         assert!(rings.conductor.gauge.try_enter(1));
-        let (purpose, protocol) = (Purpose::Publisher, Protocol::Current);
+        let purpose = Purpose::Publisher;
+        let protocol = Protocol::Current;
         let new = NewClient { stream, purpose, protocol, cluster_id: ClusterId(0xc1), leftover: Vec::new() };
         assert!(rings.conductor.to_dispatcher.push(new).is_ok());
 
