@@ -44,11 +44,11 @@ class Asyncio(unittest.TestCase):
         async def main() -> None:
             with CLUSTER.publisher() as publisher:
                 with silent_node(), self.assertRaises(TimeoutError):
-                    await asyncio.wait_for(publisher.publish_async("cancelled", "1"), 0.05)
-                await publisher.publish_async("cancelled", "2")
+                    await asyncio.wait_for(publisher.publish_async("awaited-cancelled", "1"), 0.05)
+                await publisher.publish_async("awaited-cancelled", "2")
 
         asyncio.run(main())
-        self.assertEqual(read("cancelled"), [b"1", b"2"])
+        self.assertEqual(read("awaited-cancelled"), [b"1", b"2"])
 
     def test_waiting_reads_let_their_write_pass(self) -> None:
         async def main() -> None:

@@ -34,7 +34,7 @@ async def publish_async(
     calls = _find_calls()
     # An iterator could be read only once.
     if attributes is not None and not hasattr(attributes, "items"):
-        attributes = list(attributes)  # type: ignore[arg-type]
+        attributes = list(attributes)
     arguments = calls.native, topic, body, attributes, priority, timestamp_ns
     if calls.has_queue(self) or (call := self._start_publish(*arguments)) is None:
         async with calls.queue_for(self):
