@@ -77,12 +77,13 @@ class Series:
     def __init__(self, name: str) -> None:
         self.name = name
         self.text = re.sub(r" \([\d.,]+ to [\d.,]+\)", "", find_section(MEASUREMENTS, name)[0])
-        origin = re.search(r"^Commit (\S+), .* (\d+) CPUs \((.*)\), ", self.text, re.MULTILINE)
+        origin = re.search(r"^Commit (\S+) \((.*?)\), .* (\d+) CPUs \((.*)\), ", self.text, re.MULTILINE)
         if not origin:
             sys.exit(f"the section {name} of {MEASUREMENTS} names no commit and machine. Measure the series again")
         self.commit = origin[1]
-        self.cores = int(origin[2])
-        self.processor = re.sub(r"\(R\)|\(TM\)| Processor| @.*", "", origin[3])
+        self.build = "PGO" if "PGO" in origin[2] else "no PGO"
+        self.cores = int(origin[3])
+        self.processor = re.sub(r"\(R\)|\(TM\)| Processor| @.*", "", origin[4])
         # The cells, by the titles of their row and their column.
         self.rows: dict[str, dict[str, str]] = {}
         for table in re.findall(r"(?:^\|.*\n)+", self.text, re.MULTILINE):

@@ -78,7 +78,8 @@ def read_maximum() -> Headline:
 def format_headlines(headlines: Sequence[Headline], names_commit: bool) -> Iterator[str]:
     yield head("case", "nodes and cores", "Tercet", "for comparison", "measured on")
     for line in headlines:
-        origin = line.series.processor + (f", commit {line.series.commit}" if names_commit else "")
+        origin = f"{line.series.processor}, {line.series.build}"
+        origin += f", commit {line.series.commit}" if names_commit else ""
         yield row(line.case, line.cores, line.own, line.others, origin)
     if "--lock-cache" in Series("all-features").text:
         yield (
@@ -100,13 +101,13 @@ def describe_failover() -> str:
     frozen = series.cell("one core", "failover of a frozen leader, ms").removesuffix(MISSED)
     return (
         f"\n**Failover.** Publishers wait {killed} ms when the leader is killed, and {frozen} ms when it freezes "
-        f"(3 nodes and the client share 1 core, {series.processor})."
+        f"(3 nodes and the client share 1 core, {series.processor}, {series.build})."
     )
 
 
 def copy_table(section: str, series: Series, corner: str, titles: Iterable[str], columns: Sequence[str]) -> None:
     rows = [row(title, *(series.cell(title, column) for column in columns)) for title in titles]
-    origin = f"\nMeasured on {series.processor}, commit {series.commit}."
+    origin = f"\nMeasured on {series.processor}, {series.build}, commit {series.commit}."
     write_section(RESULTS_PAGE, section, [head(corner, *columns), *rows, origin])
 
 
