@@ -56,9 +56,9 @@ def list_one_node_latencies() -> Iterator[Headline]:
         ("", "Tercet, `spin`", "Aeron Cluster"),
         (", through shared memory", "Tercet, shared memory", "Aeron Cluster over IPC"),
     ]:
-        own = add_unit(series.cell(own_title, "10,000/s"), "µs")
-        aeron = add_unit(series.cell(aeron_title, "10,000/s"), "µs")
-        yield Headline(f"10,000 events/s, no flush{suffix}", cores, own, f"Aeron Cluster: {aeron}", series)
+        own = add_unit(series.cell(own_title, "one in flight"), "µs")
+        aeron = add_unit(series.cell(aeron_title, "one in flight"), "µs")
+        yield Headline(f"one event in flight, no flush{suffix}", cores, own, f"Aeron Cluster: {aeron}", series)
 
 
 def read_maximum() -> Headline:
@@ -119,8 +119,9 @@ def copy_details() -> None:
     features = [title for title in series.rows if title != "plain events"]
     copy_table("features", series, "feature", features, ["p99 ÷ p99 of plain events"])
     series = Series("aeron-one-node")
-    systems = [title for title in series.rows if "÷" not in title]
-    columns = ["one in flight", "100,000/s", "to a subscriber, 10,000/s"]
+    _, *cases = series.rows["Tercet, shared memory"]
+    columns = [case for case in cases if case != "one in flight"]
+    systems = [title for title, cells in series.rows.items() if "÷" not in title and cells.keys() >= set(columns)]
     copy_table("one-node", series, "p50 / p99, µs", systems, columns)
     series = Series("peers")
     copy_table("peers", series, "system", series.rows, ["p50 / p99 at 10,000/s, ms"])
