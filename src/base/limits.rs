@@ -57,6 +57,10 @@ pub const ATTRIBUTES_COUNT_MAX: usize = 64;
 pub const ID_BYTES_MAX: usize = 255;
 /// Largest query of a service, and largest answer.
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
+/// Largest reply of a service to a call.
+pub const REPLY_BYTES_MAX: usize = 1 << 20;
+/// Most bytes of a service's outputs for one event, from cluster version 10 on.
+pub const SERVICE_OUTPUTS_BYTES_MAX: usize = 64 << 20;
 /// Longest key of a row.
 pub const KEY_BYTES_MAX: usize = 1024;
 /// Most conditions of one transaction.

@@ -42,11 +42,13 @@ pub enum ServiceCondition {
     Stopped = 7,
     /// The service can't begin, because of its name.
     Refused = 8,
+    /// A majority had another state, so the service waits for their snapshot.
+    Outvoted = 9,
 }
 
 impl ServiceCondition {
     /// In the order of the numbers.
-    const ALL: [(Self, &'static str); 9] = [
+    const ALL: [(Self, &'static str); 10] = [
         (Self::None, "none"),
         (Self::Waiting, "waiting"),
         (Self::Loading, "loading"),
@@ -56,6 +58,7 @@ impl ServiceCondition {
         (Self::LacksState, "lacks_state"),
         (Self::Stopped, "stopped"),
         (Self::Refused, "refused"),
+        (Self::Outvoted, "outvoted"),
     ];
 
     pub fn from_code(code: u64) -> Option<Self> {
@@ -67,8 +70,37 @@ impl ServiceCondition {
         name
     }
 
+    /// Whether the service has a state, and applies events.
+    pub const fn has_state(self) -> bool {
+        matches!(self, Self::Running | Self::Paused | Self::Behind)
+    }
+
     /// Whether outputs would be written in time if this node led.
     pub const fn is_working(self) -> bool {
         matches!(self, Self::Waiting | Self::Running | Self::Paused)
+    }
+}
+
+/// The result of the last comparison of the states that has had one. The numbers are shown in metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Agreement {
+    #[default]
+    Unknown = 0,
+    /// A majority of the voters had the same state.
+    Majority = 1,
+    /// No majority had equal bytes, and the service has no `hash`.
+    NotComparable = 2,
+    /// No majority had the same `hash`.
+    Split = 3,
+}
+
+impl Agreement {
+    pub fn from_code(code: u64) -> Self {
+        let all = [Self::Majority, Self::NotComparable, Self::Split];
+        all.into_iter().find(|agreement| *agreement as u64 == code).unwrap_or_default()
+    }
+
+    pub const fn name(self) -> &'static str {
+        ["unknown", "majority", "not_comparable", "split"][self as usize]
     }
 }

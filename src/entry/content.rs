@@ -11,14 +11,22 @@ use super::event::Content;
 use super::partition::KEY_ATTRIBUTE;
 use super::row::{AFTER_ATTRIBUTE, AT_ATTRIBUTE};
 use super::row_time::{LATER_PREFIX, is_generated_name};
+use super::service_state::REPLY_ATTRIBUTE;
 use super::signature::Signature;
 use crate::base::checksum::{fold64, mix64};
 use crate::base::ids::Sequence;
 use crate::base::layout::layout;
 
 /// These attributes can differ in a repetition.
-const IGNORED: [&str; 6] =
-    [ID_ATTRIBUTE, SUM_ATTRIBUTE, WRITES_ATTRIBUTE, POSITION_ATTRIBUTE, "traceparent", "tracestate"];
+const IGNORED: [&str; 7] = [
+    ID_ATTRIBUTE,
+    SUM_ATTRIBUTE,
+    WRITES_ATTRIBUTE,
+    POSITION_ATTRIBUTE,
+    REPLY_ATTRIBUTE,
+    "traceparent",
+    "tracestate",
+];
 
 layout! {
     /// The running sum of a named publisher at one place.

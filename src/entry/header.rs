@@ -77,6 +77,8 @@ pub enum EntryKind {
     DeleteProducer = 9,
     /// No body. The tables apply only the rows after this entry.
     BeginTables = 10,
+    /// The nodes compare the states of their services.
+    Compare = 11,
 }
 
 impl EntryKind {
@@ -99,6 +101,7 @@ impl EntryKind {
             7 => Ok(Self::Advance),
             9 => Ok(Self::DeleteProducer),
             10 => Ok(Self::BeginTables),
+            11 => Ok(Self::Compare),
             8 => Err(EntryError::ReservedKind(code)),
             _ => Err(EntryError::UnknownKind(code)),
         }

@@ -99,10 +99,13 @@ pub use row_time::{
     strip_later, target_topic,
 };
 pub use seal::{
-    SealContext, encode_advance, encode_begin_tables, encode_configuration, encode_delete_producer,
-    encode_noop, encode_open_producer, encode_state_part, encode_trim, encode_whole_configuration,
+    SealContext, encode_advance, encode_begin_tables, encode_comparison, encode_configuration,
+    encode_delete_producer, encode_noop, encode_open_producer, encode_state_part, encode_trim,
+    encode_whole_configuration,
 };
-pub use service_state::{STATE_PART_BYTES_MAX, StatePart};
+pub use service_state::{
+    COMPARISONS_SINCE, Comparison, Proof, REPLY_ATTRIBUTE, STATE_PART_BYTES_MAX, StatePart,
+};
 pub use signature::Signature;
 pub use topic_counts::{ArchivedTopic, ArchivedTopics, CopiedList, Place, TopicCounts, TopicRow};
 pub use trim::{LogBase, LogStart};
@@ -120,6 +123,7 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     PositionDetails::LAYOUT,
     SumMark::LAYOUT,
     StatePart::LAYOUT,
+    Comparison::LAYOUT,
     TopicRow::LAYOUT,
     Keeping::LAYOUT,
     Erasure::LAYOUT,

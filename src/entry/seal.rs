@@ -11,7 +11,7 @@ use super::header::{
 };
 use super::open_producer::{self, DeletedProducer, OpenProducer};
 use super::owned::Entry;
-use super::service_state::StatePart;
+use super::service_state::{Comparison, StatePart};
 use super::trim::LogStart;
 use super::view::EntryView;
 use crate::base::bytes::ByteWriter;
@@ -210,4 +210,11 @@ pub fn encode_state_part(context: &SealContext, part: &StatePart, bytes: &[u8]) 
     buffer.put(&part.encode());
     buffer.put(bytes);
     finish(buffer, EntryKind::ServiceState, 0, context)
+}
+
+/// An entry at which the nodes compare the states of their services.
+pub fn encode_comparison(context: &SealContext, comparison: &Comparison) -> Entry {
+    let mut buffer = start(Comparison::BYTES);
+    buffer.put(&comparison.encode());
+    finish(buffer, EntryKind::Compare, 0, context)
 }

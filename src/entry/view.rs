@@ -11,7 +11,7 @@ use super::error::EntryError;
 use super::events::{EventsView, Summary};
 use super::header::{EntryHeader, EntryKind, check_trailer};
 use super::open_producer::{OpenProducer, decode_deleted};
-use super::service_state::StatePart;
+use super::service_state::{Comparison, StatePart};
 use super::trim::LogStart;
 use crate::base::checksum::crc32;
 use crate::base::ids::ProducerId;
@@ -154,6 +154,12 @@ impl<'a> EntryView<'a> {
         fits.then_some((part, bytes)).ok_or(EntryError::Malformed("a state goes beyond its own entry"))
     }
 
+    /// The contents of an entry of kind [`EntryKind::Compare`].
+    pub fn comparison(&self) -> Result<Comparison, EntryError> {
+        self.expect(EntryKind::Compare)?;
+        Comparison::decode_body(self.body()).map_err(|error| error.as_malformed("compare ends early"))
+    }
+
     /// Checks the contents of an entry of any kind.
     pub fn check_contents(&self) -> Result<(), EntryError> {
         match self.header.kind {
@@ -163,6 +169,7 @@ impl<'a> EntryView<'a> {
             EntryKind::OpenProducer => self.open_producer().map(|_| ()),
             EntryKind::Trim => self.trim().map(|_| ()),
             EntryKind::ServiceState => self.state_part().map(|_| ()),
+            EntryKind::Compare => self.comparison().map(|_| ()),
             EntryKind::Advance => self.positions().map(|_| ()),
             EntryKind::DeleteProducer => self.deleted_producer().map(|_| ()),
         }

@@ -221,14 +221,14 @@ impl<F: DiskFile> LogReader<F> {
         bytes_max: u64,
         take: impl FnMut(&EntryView<'_>) -> bool,
     ) -> Result<(), ReadError> {
-        self.visit_kind(None, first, upto, bytes_max, take).map(drop)
+        self.visit_kinds(|_| true, first, upto, bytes_max, take).map(drop)
     }
 
-    /// As [`LogReader::visit`], but reads only the headers of entries that are not of `kind`. Returns the first index that it
+    /// As [`LogReader::visit`], but reads only the headers of entries whose kind is not wanted. Returns the first index that it
     /// has not read.
-    pub fn visit_kind(
+    pub fn visit_kinds(
         &mut self,
-        kind: Option<EntryKind>,
+        is_wanted: impl Fn(EntryKind) -> bool,
         first: LogIndex,
         upto: LogIndex,
         bytes_max: u64,
@@ -254,7 +254,7 @@ impl<F: DiskFile> LogReader<F> {
                 let want = left.clamp(WINDOW_BYTES, WINDOW_BYTES_MAX);
                 let header = self.read_header(at, tail, if is_skipped { SKIP_WINDOW_BYTES } else { want })?;
                 let total = u64::from(header.total_bytes);
-                is_skipped = kind.is_some_and(|kind| kind != header.kind);
+                is_skipped = !is_wanted(header.kind);
                 // A skipped entry costs only the small read of its header. If `take` returns `false`, zero ends both loops.
                 left = if is_skipped {
                     left.saturating_sub(total.min(SKIP_WINDOW_BYTES))

@@ -341,6 +341,8 @@ impl Protocol {
             | ClientMessage::OpenConsumer {
                 opening: Opening::Rewind { .. } | Opening::Rebind { .. }, ..
             } => "retries, and changes of a consumer's topics or state,",
+            ClientMessage::Call { .. } => "calls",
+            ClientMessage::CompareStates { .. } => "comparisons and snapshots on request",
             ClientMessage::Advance(advance) if usize::from(advance.event_count) > BATCH_EVENTS_MAX => {
                 "events with more than 64 outputs"
             }

@@ -3,7 +3,7 @@
 use crate::base::checksum::{fold64, hash64};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::layout::layout;
-use crate::entry::{LogStart, Passing, Replay};
+use crate::entry::{LogStart, Passing, Proof, Replay};
 
 layout! {
     /// The last valid state of a service. Before its first save, the empty state at its start.
@@ -34,6 +34,8 @@ pub struct ConsumerState {
     pub replay: Replay,
     /// The last snapshot, if this is a service. `position` is then the first event that the snapshot doesn't contain.
     pub service: Option<SavedState>,
+    /// That of the last snapshot.
+    pub proof: Proof,
 }
 
 impl ConsumerState {
@@ -68,8 +70,8 @@ impl ConsumerState {
     /// It is not inlined, because the hash of a publisher is computed for each entry.
     #[inline(never)]
     pub(super) fn add_to_hash(&self, hash: u64) -> u64 {
-        let Self { position, attempts, is_outage, is_reset, passing, replay, service } = *self;
-        let flags = u64::from(is_reset) | u64::from(is_outage) << 1;
+        let Self { position, attempts, is_outage, is_reset, passing, replay, service, proof } = *self;
+        let flags = u64::from(is_reset) | u64::from(is_outage) << 1 | (proof as u64) << 2;
         let hash = fold64(fold64(hash, position.0), u64::from(attempts) | flags << 32);
         // Without `passing`, the hash must equal that of a build which doesn't know this field.
         let hash = if passing.is_none() {

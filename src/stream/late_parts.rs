@@ -36,7 +36,7 @@ impl LateParts {
         );
     }
 
-    /// Call this after each part and each configuration. The newest erasure removes events before `before`.
+    /// Call this at an erasure, and after each part of an older snapshot. The erasure removes events before `before`.
     pub(super) fn note_erasure(&mut self, before: Offset) {
         let Some(mut span) = self.newest.filter(|span| span.first < before && before < span.next) else {
             return;

@@ -12,8 +12,8 @@ use super::ids::{CountLimits, IdLimits};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
 use crate::base::layout::layout;
 use crate::entry::{
-    Configuration, EntryHeader, EntryKind, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, SUMS_SINCE, StatePart,
-    TABLES_SINCE,
+    COMPARISONS_SINCE, Configuration, EntryHeader, EntryKind, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE,
+    SUMS_SINCE, StatePart, TABLES_SINCE,
 };
 
 layout! {
@@ -73,6 +73,10 @@ pub(super) struct LogState {
     pub(super) has_history: bool,
     /// The end of the newest erasure, or zero.
     pub(super) erased_before: Offset,
+    /// The entry with the newest erasure, or zero.
+    pub(super) erased_at: LogIndex,
+    /// The cluster version compares the states of a service.
+    pub(super) has_comparisons: bool,
     /// `None` before the entry that begins the tables.
     pub(super) tables: Option<TablesRow>,
 }
@@ -93,6 +97,8 @@ impl LogState {
         may_have_tables: false,
         has_history: false,
         erased_before: Offset::ZERO,
+        erased_at: LogIndex::ZERO,
+        has_comparisons: false,
         tables: None,
     };
 
@@ -135,8 +141,10 @@ impl LogState {
         self.may_have_tables |= configuration.cluster_version >= TABLES_SINCE;
         self.has_history |= configuration.cluster_version >= HISTORY_SINCE;
         self.producers_max = configuration.producers_max;
-        self.erased_before =
-            configuration.archive.newest_erasure().map_or(Offset::ZERO, |erasure| erasure.before);
+        self.has_comparisons |= configuration.cluster_version >= COMPARISONS_SINCE;
+        let erasure = configuration.archive.newest_erasure();
+        self.erased_before = erasure.map_or(Offset::ZERO, |erasure| erasure.before);
+        self.erased_at = erasure.map_or(LogIndex::ZERO, |erasure| erasure.since);
         // Zero is ignored: a cluster that keeps expired names never stops keeping them.
         if configuration.producers_names_max > 0 {
             self.names_max = configuration.producers_names_max;

@@ -29,7 +29,7 @@ use super::sums::SequenceSums;
 use super::term_starts::TermStarts;
 use crate::base::checksum::{fold64, hash64};
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::entry::{AdvanceItem, Binding, OpenProducer, Replay, StatePart};
+use crate::entry::{AdvanceItem, Binding, OpenProducer, Proof, Replay, StatePart};
 
 /// Maximum number of producers that are removed or expired per entry, so that a long pause causes no stall. All others
 /// that are due already count as expired.
@@ -505,7 +505,7 @@ impl ProducerTable {
     }
 
     /// Records the snapshot of the service or the tables that ends with the part `last`, if it is newer than the recorded snapshot.
-    pub(super) fn complete_state(&mut self, last: &StatePart, now_ns: u64) {
+    pub(super) fn complete_state(&mut self, last: &StatePart, proof: Proof, now_ns: u64) {
         self.log_state.tables.iter_mut().for_each(|tables| tables.complete_state(last));
         let saved = self.get(last.id).and_then(Producer::saved_state);
         if saved.is_some_and(|saved| saved.next_index < last.next_index) {
@@ -515,7 +515,7 @@ impl ProducerTable {
                 let replay = producer.consumer.unwrap_or_default().replay;
                 let position = last.next_offset;
                 producer.consumer =
-                    Some(ConsumerState { position, replay, service, ..ConsumerState::default() });
+                    Some(ConsumerState { position, replay, service, proof, ..ConsumerState::default() });
             });
         }
     }
@@ -567,7 +567,9 @@ impl ProducerTable {
                 } else {
                     Replay::default()
                 };
-                ConsumerState { replay, ..ConsumerState::of_service(start) }
+                // All nodes agree on the empty state.
+                let proof = if has_sums { Proof::Agreed } else { Proof::NotCompared };
+                ConsumerState { replay, proof, ..ConsumerState::of_service(start) }
             });
             producer.consumer = consumer.or(service);
             producer.set_binding(open.binding);

@@ -27,7 +27,7 @@ use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, LayoutError, layout};
 use crate::base::limits::PRODUCER_RUNS_MAX;
-use crate::entry::{Binding, Configuration, Passing, Replay, validate_name};
+use crate::entry::{Binding, Configuration, Passing, Proof, Replay, validate_name};
 
 const FLAG_ANONYMOUS: u8 = 1;
 const FLAG_EXPIRED: u8 = 2;
@@ -45,7 +45,7 @@ pub const LAYOUTS: &[Layout] = &[
     Run::LAYOUT,
     ConsumerRow::LAYOUT,
     Replay::LAYOUT,
-    OutageRow::LAYOUT,
+    ConsumerFlags::LAYOUT,
     SavedState::LAYOUT,
     TablesRow::LAYOUT,
     ClockStep::LAYOUT,
@@ -104,9 +104,12 @@ layout! {
 }
 
 layout! {
-    struct OutageRow {
+    #[derive(Default)]
+    struct ConsumerFlags {
         /// As in the consumer's last position.
-        is_outage: u8, to 1;
+        is_outage: bool;
+        /// For a service, the proof of its last snapshot. 0: not compared; 1: agreed; 2: unproven.
+        proof: u8;
     }
 }
 
@@ -192,8 +195,16 @@ impl Producers {
             for run in producer.runs.iter() {
                 out.put(&run.encode());
             }
-            if let Some(ConsumerState { position, attempts, is_outage, passing, replay, service, .. }) =
-                producer.consumer
+            if let Some(ConsumerState {
+                position,
+                attempts,
+                is_outage,
+                passing,
+                replay,
+                service,
+                proof,
+                ..
+            }) = producer.consumer
             {
                 out.put(&ConsumerRow { position, attempts }.encode());
                 service.iter().for_each(|saved| out.put(&saved.encode()));
@@ -203,7 +214,7 @@ impl Producers {
                 }
                 if self.table().log_state.has_sums {
                     out.put(&replay.encode());
-                    out.put(&OutageRow { is_outage: is_outage.into() }.encode());
+                    out.put(&ConsumerFlags { is_outage, proof: proof as u8 }.encode());
                 }
             } else if self.table().log_state.has_sums {
                 let has_sums = producer.sums.is_some().into();
@@ -351,9 +362,11 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
         }
         let passing = passing.unwrap_or(Passing::NONE);
         let replay = if table.log_state.has_sums { Replay::parse(reader)? } else { Replay::default() };
-        let is_outage = table.log_state.has_sums && OutageRow::parse(reader)?.is_outage == 1;
+        let ConsumerFlags { is_outage, proof } =
+            table.log_state.has_sums.then(|| ConsumerFlags::parse(reader)).transpose()?.unwrap_or_default();
+        let proof = Proof::from_code(proof).ok_or(StateError::OutOfRange("proof"))?;
         producer.consumer =
-            Some(ConsumerState { position, attempts, is_outage, is_reset, passing, replay, service });
+            Some(ConsumerState { position, attempts, is_outage, is_reset, passing, replay, service, proof });
     } else if table.log_state.has_sums {
         let PublisherRow { last_refused, has_sums } = PublisherRow::parse(reader)?;
         producer.last_refused = last_refused;

@@ -106,7 +106,11 @@ impl Model {
         let header = entry.header();
         self.log_time_ns = self.log_time_ns.max(header.log_time_ns);
         match header.kind {
-            EntryKind::Noop | EntryKind::BeginTables | EntryKind::ServiceState | EntryKind::Trim => {}
+            EntryKind::Noop
+            | EntryKind::Compare
+            | EntryKind::BeginTables
+            | EntryKind::ServiceState
+            | EntryKind::Trim => {}
             EntryKind::Configuration => {
                 let configuration = entry.configuration().unwrap();
                 self.window_ns = configuration.producers_window_ns;

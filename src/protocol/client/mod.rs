@@ -18,6 +18,7 @@ mod permission;
 mod producers;
 mod publish;
 mod query;
+mod service;
 mod status;
 mod subscribe;
 mod tables;
@@ -48,6 +49,7 @@ pub use publish::{
     AckKind, AckRun, EventsError, ProducerOpened, Publish, PublishAck, PublishError, PublishErrorCode,
 };
 pub use query::QueryOutcome;
+pub use service::{CompareOutcome, CompareRequest, Replies, ReplyKind, ReplyView};
 pub use status::{CommitAnswer, Counter, NodeRole, PeerState, PeerStatus, StatusReply};
 pub use subscribe::{
     Entries, EntriesError, EventRun, Events, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError,
@@ -324,6 +326,10 @@ wire_messages! {
         PUBLISH_IF => PublishIf { if_offset: Offset, publish: Publish<'a> },
         /// A transaction: publishes all events in one entry, if all conditions hold.
         PUBLISH_TOGETHER => PublishTogether { conditions: Conditions<'a>, publish: Publish<'a> },
+        /// Publishes calls of this service. From now on, [`ServerMessage::Replies`] replaces the acknowledgements on this connection.
+        CALL => Call { service: &'a str as name(PRODUCER_NAME_BYTES_MAX), publish: Publish<'a> },
+        /// Leader only. The reply is [`ServerMessage::StatesCompared`].
+        COMPARE_STATES => CompareStates { request_id: u64, request: CompareRequest },
     }
 }
 
@@ -504,6 +510,10 @@ wire_messages! {
         },
         /// The reply to `ListIds`.
         IDS => Ids(ids: Box<IdsReply<'a>>),
+        /// The service has applied calls.
+        REPLIES => Replies(replies: Replies<'a>),
+        /// The reply to `CompareStates`.
+        STATES_COMPARED => StatesCompared { request_id: u64, outcome: CompareOutcome<'a> },
     }
 }
 
@@ -548,6 +558,12 @@ impl<'a> ClientMessage<'a> {
             Self::DeleteConsumer { name, .. } | Self::ListWorkers { name, .. } => {
                 (&[Control], Permission::UseConsumer(name))
             }
+            Self::Call { service, publish } => (&[Publisher], Permission::Call(service, *publish)),
+            // The leader limits how often it compares, so each client that sees the status may ask for that.
+            Self::CompareStates {
+                request: CompareRequest { stored_index: LogIndex::ZERO, trusted: None, .. },
+                ..
+            } => (&[Control], Permission::None),
             Self::PublishIf { publish, .. } => (&[Publisher], Permission::PublishIf(*publish)),
             Self::PublishTogether { conditions, publish } => {
                 (&[Publisher], Permission::PublishTogether(*publish, *conditions))
@@ -588,6 +604,7 @@ impl<'a> ClientMessage<'a> {
             | Self::ChangeMember { .. }
             | Self::ChangeIds { .. }
             | Self::ChangeArchive { .. }
+            | Self::CompareStates { .. }
             | Self::AddMember { .. } => (&[Control], Permission::Administer),
         }
     }
@@ -619,6 +636,7 @@ impl<'a> ClientMessage<'a> {
             | Self::FindWaiting { request_id, .. }
             | Self::ChangeIds { request_id, .. }
             | Self::GetBinding { request_id, .. }
+            | Self::CompareStates { request_id, .. }
             | Self::ListIds { request_id }
             | Self::AskArchive { request_id, .. }
             | Self::ChangeArchive { request_id, .. }
@@ -627,6 +645,7 @@ impl<'a> ClientMessage<'a> {
             Self::Advance(advance) => advance.request_id,
             Self::Hello(_)
             | Self::Publish(_)
+            | Self::Call { .. }
             | Self::PublishIf { .. }
             | Self::PublishTogether { .. }
             | Self::Subscribe(_)

@@ -26,6 +26,8 @@ pub enum Permission<'a> {
     PublishIf(Publish<'a>),
     /// To publish these events, and to read the tables of the conditions.
     PublishTogether(Publish<'a>, Conditions<'a>),
+    /// To read the service with this name, and to publish these events.
+    Call(&'a str, Publish<'a>),
     /// Everything.
     Administer,
 }

@@ -7,11 +7,12 @@
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, Epoch, GroupId, Offset, ProducerId, Sequence};
+use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
 use crate::entry::{self, Durability, EntryError, EventView, SumMark};
 
 use super::super::frame::{
-    Checksum, Field, Fields, FrameWriter, ProtocolError, TEXT_BYTES_MAX, kind, put_text_clipped, wire_enum,
-    wire_struct,
+    Checksum, Field, Fields, FrameWriter, ProtocolError, TEXT_BYTES_MAX, kind, put_text, put_text_clipped,
+    wire_enum, wire_struct,
 };
 use super::list::{List, WireItem};
 use super::{ACK_RUNS_MAX, PUBLISH_EVENTS_MAX};
@@ -62,6 +63,13 @@ wire_enum! {
         NotStored = 5,
         /// They are not stored, because their ids belong to *other* events, at these offsets. Zero: the offsets are not known.
         IdReused = 6,
+    }
+}
+
+impl AckKind {
+    /// Whether a caller gets the service's reply in place of this acknowledgement.
+    pub const fn has_reply(self) -> bool {
+        !matches!(self, Self::IdReused)
     }
 }
 
@@ -119,6 +127,10 @@ pub enum PublishErrorCode {
     BadTime,
     /// The event has a new id, and the cluster has no space to remember it for the promised time. Send it again later.
     IdsFull,
+    /// The cluster has no service with the name of the call.
+    NoService,
+    /// The leader's service can't reply now. Send the call again later.
+    ServiceNotReady,
 }
 
 /// Rejects the events of a frame from `sequence` on. Earlier events of the frame get their own reply.
@@ -170,9 +182,13 @@ impl PublishAck<'_> {
 }
 
 impl<'a> Publish<'a> {
-    /// Appends the frame without its events. The caller then sends [`Publish::bytes`].
-    pub fn encode_head(&self, group: GroupId, checksum: Checksum, out: &mut Vec<u8>) {
-        let mut frame = FrameWriter::begin(out, kind::PUBLISH, group).with(checksum);
+    /// Appends the frame without its events. The caller then sends [`Publish::bytes`]. With a `service`, it is a frame of calls.
+    pub fn encode_head(&self, service: Option<&str>, group: GroupId, checksum: Checksum, out: &mut Vec<u8>) {
+        let kind = if service.is_some() { kind::CALL } else { kind::PUBLISH };
+        let mut frame = FrameWriter::begin(out, kind, group).with(checksum);
+        if let Some(service) = service {
+            put_text(&mut frame, service, PRODUCER_NAME_BYTES_MAX);
+        }
         Self { bytes: &[], ..*self }.put(&mut frame);
         // The events belong to the fixed part, so the frame's checksum covers them. The frame has no tail.
         frame.finish_before(self.bytes, 0);
@@ -288,6 +304,8 @@ impl PublishErrorCode {
             Self::TablesBehind => 12,
             Self::BadTime => 13,
             Self::IdsFull => 14,
+            Self::NoService => 15,
+            Self::ServiceNotReady => 16,
         }
     }
 
@@ -314,6 +332,8 @@ impl PublishErrorCode {
             12 => Self::TablesBehind,
             13 => Self::BadTime,
             14 => Self::IdsFull,
+            15 => Self::NoService,
+            16 => Self::ServiceNotReady,
             _ => return None,
         };
         // An unused detail must be zero, so that the message has only one encoding.

@@ -85,12 +85,15 @@ fn events(count: u64) -> Vec<u8> {
 fn head_and_events_are_a_publish_frame() {
     let bytes = events(3);
     let publish = Publish { producer_id: ProducerId(1), epoch: Epoch(2), event_count: 3, bytes: &bytes };
-    let mut whole = Vec::new();
-    let mut parts = Vec::new();
-    ClientMessage::Publish(publish).encode(GroupId(0), &mut whole);
-    publish.encode_head(GroupId(0), crate::protocol::frame::Checksum::Used, &mut parts);
-    parts.extend(&bytes);
-    assert_eq!(parts, whole);
+    let call = ClientMessage::Call { service: "book", publish };
+    for (service, message) in [(None, ClientMessage::Publish(publish)), (Some("book"), call)] {
+        let mut whole = Vec::new();
+        let mut parts = Vec::new();
+        message.encode(GroupId(0), &mut whole);
+        publish.encode_head(service, GroupId(0), crate::protocol::frame::Checksum::Used, &mut parts);
+        parts.extend(&bytes);
+        assert_eq!(parts, whole);
+    }
 }
 
 #[test]

@@ -9,12 +9,12 @@
 //! | `0x22-0x27` | checkpoint transfer |
 //! | `0x28-0x2a` | services and tables |
 //! | `0x2b-0x2e` | standby nodes and the archive |
-//! | `0x2f-0x32` | further reports |
-//! | `0x33-0x3f` | reserved for nodes |
-//! | `0x40-0x57`, `0x60-0x7c` | client to node |
-//! | `0x58-0x5f`, `0x7d-0x7f` | reserved for clients |
-//! | `0x80-0xaa` | node to client |
-//! | `0xab-0xbf` | reserved for replies |
+//! | `0x2f-0x33` | further reports |
+//! | `0x34-0x3f` | reserved for nodes |
+//! | `0x40-0x57`, `0x60-0x7f` | client to node |
+//! | `0x58-0x5f` | reserved for clients |
+//! | `0x80-0xad` | node to client |
+//! | `0xae-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
 //!
 //! The gaps within these ranges are kinds of earlier releases. Give a new message a reserved number.
@@ -100,6 +100,8 @@ kinds! {
     COPY_REFUSED = 0x2f, "copy_refused";
     FETCH_TOPIC_LIST = 0x31, "fetch_topic_list";
     TOPIC_LIST = 0x32, "topic_list";
+    /// The state of the sender's service at the last comparison, once a second.
+    STATE_VOTE = 0x33, "state_vote";
 
     // See `ClientMessage` and `ServerMessage`.
     CLIENT_HELLO = 0x40, "client_hello";
@@ -140,6 +142,8 @@ kinds! {
     CHANGE_IDS = 0x7b, "change_ids";
     LIST_IDS = 0x7c, "list_ids";
     GET_BINDING = 0x7d, "get_binding";
+    CALL = 0x7e, "call";
+    COMPARE_STATES = 0x7f, "compare_states";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -181,6 +185,8 @@ kinds! {
     INVITATION = 0xa9, "invitation";
     IDS = 0xaa, "ids";
     BINDING = 0xab, "binding";
+    REPLIES = 0xac, "replies";
+    STATES_COMPARED = 0xad, "states_compared";
 }
 
 #[cfg(test)]
@@ -190,7 +196,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x32 | 0x40..=0x57 | 0x60..=0x7d | 0x80..=0xab), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x33 | 0x40..=0x57 | 0x60..=0x7f | 0x80..=0xad), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

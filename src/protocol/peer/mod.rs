@@ -25,7 +25,7 @@ pub use raft::{
 };
 pub use repair::{CopyState, RepairMessage, encode_repair_header};
 pub(super) use report::UNLIMITED;
-pub use report::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport};
+pub use report::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport, Vote, VoteReport};
 
 use thiserror::Error;
 

@@ -26,6 +26,7 @@ wire_messages! {
         SUBSCRIBERS => Subscribers { has_subscribers: bool },
         SERVICE => Service(report: Box<ServiceReport>),
         TABLES => Tables(report: Box<ServiceReport>),
+        STATE_VOTE => Vote(report: Box<VoteReport>),
         DISK_SPACE => DiskSpace(space: DiskSpace),
         STANDBY => Standby(report: StandbyReport),
         /// The sender has refused this start of a copy of the receiver.
@@ -85,6 +86,45 @@ pub struct ServiceReport {
 }
 
 wire_struct!(ServiceReport { name: name(PRODUCER_NAME_BYTES_MAX), condition, offset, index, saver, request });
+
+/// The state of a node's service at a `compare` entry. Both checksums include the number of outputs, and all replies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Vote {
+    /// The entry. Zero: the service has reached none since its start.
+    pub index: LogIndex,
+    /// `None`: the service has no `hash`.
+    pub hash: Option<u64>,
+    /// The checksum of the saved bytes. `None`: the node didn't copy its state, or that has failed.
+    pub bytes: Option<u64>,
+    /// How long events have waited for the copy.
+    pub copy_ns: u64,
+    /// How long the copy and its checksum took.
+    pub total_ns: u64,
+    /// The service has saved one state as different bytes, or has another format than a majority.
+    pub has_unstable_bytes: bool,
+}
+
+wire_struct!(Vote { index, hash, bytes, copy_ns, total_ns, has_unstable_bytes });
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct VoteReport {
+    /// The sender has no state that a snapshot could overwrite, so it doesn't count for a majority.
+    pub abstains: bool,
+    pub vote: Vote,
+}
+
+wire_struct!(VoteReport { abstains, vote });
+
+impl Field<'_> for Option<u64> {
+    fn put(&self, out: &mut impl ByteWriter) {
+        self.is_some().put(out);
+        self.iter().for_each(|value| value.put(out));
+    }
+
+    fn read(f: &mut Fields<'_>, name: &'static str) -> Result<Self, ProtocolError> {
+        f.bool(name)?.then(|| f.u64(name)).transpose()
+    }
+}
 
 impl Field<'_> for ServiceCondition {
     fn put(&self, out: &mut impl ByteWriter) {

@@ -31,7 +31,9 @@ use super::overlay::{AppendedAt, Overlay, Pending};
 use super::producer_table::{BrokenRule, InvalidEvent, OpenOutcome, ProducerTable};
 use super::term_starts::TermStarts;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::entry::{AdvanceItem, EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer};
+use crate::entry::{
+    AdvanceItem, EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer, Proof, StatePart,
+};
 
 /// The result of a committed `open_producer` entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -123,7 +125,7 @@ impl Producers {
         let mut applied = Applied::Nothing;
         let mut configuration = None;
         match header.kind {
-            EntryKind::Noop | EntryKind::BeginTables => {}
+            EntryKind::Noop | EntryKind::BeginTables | EntryKind::Compare => {}
             EntryKind::Trim => self.table.late_parts.note_trim(entry.trim()?.offset),
             EntryKind::Advance => {
                 for item @ AdvanceItem { to, .. } in entry.positions()?.items() {
@@ -133,13 +135,8 @@ impl Producers {
                 }
             }
             EntryKind::ServiceState => {
-                let (part, _) = entry.state_part()?;
-                if part.is_last() {
-                    self.table.complete_state(&part, now_ns);
-                } else if self.table.log_state.has_sums {
-                    self.table.late_parts.note_part(part.next_offset, header.base_offset);
-                    self.table.late_parts.note_erasure(self.table.log_state.erased_before);
-                }
+                let (part, bytes) = entry.state_part()?;
+                self.apply_part(&header, &part, bytes, now_ns);
             }
             EntryKind::Events => self.apply_events(&header, &entry.events()?, now_ns)?,
             EntryKind::OpenProducer => applied = self.apply_open(&header, entry.open_producer()?, now_ns),
@@ -168,12 +165,30 @@ impl Producers {
 
         if let Some(configuration) = &configuration {
             self.table.ids.set_rules(&configuration.id_rules);
+        }
+        if self.table.log_state.erased_at == header.index {
             self.table.late_parts.note_erasure(self.table.log_state.erased_before);
         }
         self.table.ids.forget_surplus(self.table.log_state.id_limits(), now_ns);
         self.table.expire();
         self.overlay.finish_apply(header.index);
         Ok(applied)
+    }
+
+    fn apply_part(&mut self, header: &EntryHeader, part: &StatePart, bytes: &[u8], now_ns: u64) {
+        let LogState { has_sums, erased_before, erased_at, .. } = self.table.log_state;
+        if part.is_last() {
+            let proof = Proof::from_bytes(bytes).expect("decoding has checked the proof");
+            self.table.complete_state(part, proof, now_ns);
+        } else if has_sums {
+            // A row goes by an event before the erasure, but a stored reply only at the erasure's own entry.
+            let has_replies = self.table.service() == Some(part.id);
+            let first = if has_replies { part.next_offset.prev() } else { part.next_offset };
+            self.table.late_parts.note_part(first, header.base_offset);
+            if part.next_index <= erased_at {
+                self.table.late_parts.note_erasure(erased_before);
+            }
+        }
     }
 
     fn apply_events(
@@ -248,9 +263,11 @@ impl Producers {
         let mut configuration = None;
         // For an entry without events, `end_staging` only asserts that no events are staged.
         match header.kind {
-            EntryKind::Noop | EntryKind::Trim | EntryKind::ServiceState | EntryKind::BeginTables => {
-                self.overlay.end_staging(std::iter::empty())
-            }
+            EntryKind::Noop
+            | EntryKind::Trim
+            | EntryKind::ServiceState
+            | EntryKind::BeginTables
+            | EntryKind::Compare => self.overlay.end_staging(std::iter::empty()),
             EntryKind::Advance => {
                 let positions = entry.positions()?;
                 self.overlay.end_staging(std::iter::empty());

@@ -15,6 +15,7 @@ use super::Producers;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, WRITES_MAX};
 use crate::base::service::ServiceKind;
+use crate::entry::Proof;
 use crate::entry::{Binding, SumMark};
 use crate::stream::ids::IdUsage;
 use crate::stream::log_state::TablesRow;
@@ -49,6 +50,7 @@ pub struct StoredService<'a> {
     pub id: ProducerId,
     pub name: &'a str,
     pub saved: SavedState,
+    pub proof: Proof,
     /// The first event that the saved state doesn't contain.
     pub next_offset: Offset,
     /// The first output that is not in the log.
@@ -145,10 +147,10 @@ impl Producers {
     pub fn service(&self) -> Option<StoredService<'_>> {
         let id = self.table.service()?;
         let producer = self.table.get(id)?;
-        let ConsumerState { position, service, .. } = producer.consumer?;
+        let ConsumerState { position, service, proof, .. } = producer.consumer?;
         let name = &producer.name;
         let next_output = producer.next_sequence;
-        Some(StoredService { id, name, saved: service?, next_offset: position, next_output })
+        Some(StoredService { id, name, saved: service?, proof, next_offset: position, next_output })
     }
 
     /// The committed service, or the tables.
@@ -159,7 +161,19 @@ impl Producers {
         let TablesRow { id, next_index, next_offset, first_part, bytes } = self.table.log_state.tables?;
         let saved = SavedState { next_index, first_part, bytes };
         // The tables have no outputs, so the next output is always the first one.
-        Some(StoredService { id, name: TABLES_NAME, saved, next_offset, next_output: Sequence(1) })
+        Some(StoredService {
+            id,
+            name: TABLES_NAME,
+            saved,
+            proof: Proof::NotCompared,
+            next_offset,
+            next_output: Sequence(1),
+        })
+    }
+
+    /// Whether the committed cluster version compares the states of a service.
+    pub const fn has_comparisons(&self) -> bool {
+        self.table.log_state.has_comparisons
     }
 
     /// Whether the committed cluster version has tables.

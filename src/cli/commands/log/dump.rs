@@ -14,7 +14,7 @@ use crate::base::units::counted;
 use crate::cli::events::print::attributes_json;
 use crate::cli::health::checksum_text;
 use crate::entry::{
-    Configuration, ConsumerPosition, EntryKind, EntryView, EventView, EventsView, Jump, LogStart,
+    Comparison, Configuration, ConsumerPosition, EntryKind, EntryView, EventView, EventsView, Jump, LogStart,
     PositionsView, ProducerRef, StatePart,
 };
 
@@ -65,6 +65,7 @@ fn kind_text(kind: EntryKind) -> &'static str {
         EntryKind::OpenProducer => "open_producer",
         EntryKind::Trim => "trim",
         EntryKind::ServiceState => "service_state",
+        EntryKind::Compare => "compare",
         EntryKind::Advance => "advance",
         EntryKind::DeleteProducer => "delete_producer",
         EntryKind::BeginTables => "begin_tables",
@@ -101,6 +102,7 @@ fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex, erasures: &mut KeepFilt
             let json = |log_start: LogStart| json!({ "first_index": log_start.index.0, "first_offset": log_start.offset.0 });
             ("trim", entry.trim().map(json))
         }
+        EntryKind::Compare => ("comparison", entry.comparison().map(comparison_json)),
         EntryKind::ServiceState => ("state", entry.state_part().map(|(part, bytes)| state_json(part, bytes))),
         EntryKind::Advance => ("positions", entry.positions().map(|positions| positions_json(&positions))),
     };
@@ -109,6 +111,13 @@ fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex, erasures: &mut KeepFilt
         Err(error) => object.insert("error".to_owned(), json!(error.to_string())),
     };
     line
+}
+
+fn comparison_json(comparison: Comparison) -> Value {
+    let Comparison { id, saver, only, except, is_by_hash, is_trusted } = comparison;
+    json!({
+        "id": id.0, "saver": saver.0, "only": only.0, "except": except.0, "is_by_hash": is_by_hash, "is_trusted": is_trusted,
+    })
 }
 
 fn state_json(part: StatePart, bytes: &[u8]) -> Value {
@@ -226,6 +235,7 @@ fn write_text(out: &mut impl Write, entry: &EntryView<'_>, erasures: &mut KeepFi
         EntryKind::Trim => {
             entry.trim().map(|start| format!("log starts at index {}, offset {}", start.index, start.offset))
         }
+        EntryKind::Compare => entry.comparison().map(|comparison| comparison_json(comparison).to_string()),
         EntryKind::ServiceState => entry.state_part().map(|(part, bytes)| {
             let which = match part.is_last() {
                 true => format!("complete with {} bytes", part.position),

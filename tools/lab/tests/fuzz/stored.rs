@@ -11,7 +11,7 @@ use tercet::base::ids::{
 use tercet::base::limits::{ENTRY_BYTES_MAX, NODES_MAX};
 use tercet::entry::{
     BatchAccumulator, BatchLimits, ENTRY_BYTES_MIN, Entry, EntryHeader, EntryKind, EntryView, EventParts,
-    EventView, Probe, SealContext, TRAILER_BYTES, encode_advance, encode_configuration,
+    EventView, Probe, SealContext, TRAILER_BYTES, encode_advance, encode_comparison, encode_configuration,
     encode_delete_producer, encode_event, encode_noop, encode_open_producer, encode_state_part, encode_trim,
     parse_event, probe,
 };
@@ -85,6 +85,7 @@ pub fn check_encoding(view: &EntryView<'_>) {
         EntryKind::OpenProducer => encode_open_producer(&context, view.open_producer().unwrap()).unwrap(),
         EntryKind::BeginTables => tercet::entry::encode_begin_tables(&context),
         EntryKind::DeleteProducer => encode_delete_producer(&context, view.deleted_producer().unwrap()),
+        EntryKind::Compare => encode_comparison(&context, &view.comparison().expect("checked")),
         EntryKind::Trim => encode_trim(&context, view.trim().unwrap()),
         EntryKind::ServiceState => {
             let (part, bytes) = view.state_part().expect("checked");

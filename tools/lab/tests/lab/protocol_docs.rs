@@ -214,10 +214,15 @@ fn limits_table() -> String {
 
 #[test]
 fn tables_follow_from_the_code() {
-    let layouts =
-        [tercet::entry::LAYOUTS, tercet::stream::LAYOUTS, tercet::log::LAYOUTS, tercet::archive::LAYOUTS]
-            .into_iter()
-            .flatten();
+    let layouts = [
+        tercet::entry::LAYOUTS,
+        tercet::stream::LAYOUTS,
+        tercet::log::LAYOUTS,
+        tercet::archive::LAYOUTS,
+        tercet::agent::service::LAYOUTS,
+    ]
+    .into_iter()
+    .flatten();
     let tables =
         layouts.map(|layout| (layout.name, layout_table(layout))).chain([("limits", limits_table())]);
     let page = docs::read(PAGE);

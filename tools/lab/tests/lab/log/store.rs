@@ -72,10 +72,16 @@ fn reader_skips_bodies_of_other_kinds() {
     let mut reader = reader_of(&mut store);
     let last = log[20].index();
     let mut found = Vec::new();
-    let end = reader.visit_kind(Some(EntryKind::Noop), LogIndex(1), last, u64::MAX, |entry| {
-        found.push(Entry::copy_of(entry));
-        true
-    });
+    let end = reader.visit_kinds(
+        |kind| kind == EntryKind::Noop,
+        LogIndex(1),
+        last,
+        u64::MAX,
+        |entry| {
+            found.push(Entry::copy_of(entry));
+            true
+        },
+    );
     assert_eq!(end, Ok(last.next()));
     assert!(found.iter().eq(log[2..].iter().step_by(2)));
     assert!(matches!(reader.read_from_index(LogIndex(1), last, u64::MAX), Err(ReadError::Corrupt(_))));

@@ -1,10 +1,10 @@
 //! The replies about consumers and services.
 
-use tercet::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence};
 use tercet::entry::Replay;
 use tercet::protocol::client::{
-    AdvanceOutcome, Assignment, ConsumerBinding, ConsumerDetails, ConsumerOpened, ConsumerRow, QueryOutcome,
-    ServerMessage, Waiting, WorkerRow,
+    AckKind, AckRun, AdvanceOutcome, Assignment, CompareOutcome, ConsumerBinding, ConsumerDetails,
+    ConsumerOpened, ConsumerRow, QueryOutcome, Replies, ServerMessage, Waiting, WorkerRow,
 };
 
 use super::{WORK, id, topic_rows};
@@ -25,6 +25,17 @@ const WORKER: WorkerRow<'_> = WorkerRow {
     partitions: WORK.held,
     offset: WORK.offset,
     running_ns: 2_000_000_000,
+};
+
+const REPLIES: Replies<'_> = Replies {
+    run: AckRun {
+        producer_id: ProducerId(2),
+        first_sequence: Sequence(7),
+        first_offset: Offset(1708),
+        count: 1,
+        kind: AckKind::Written,
+    },
+    bytes: b"\x01\x02\0\0\0ok",
 };
 
 pub(super) fn consumer_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
@@ -65,6 +76,7 @@ pub(super) fn consumer_samples() -> Vec<(&'static str, ServerMessage<'static>)> 
     };
     let done = AdvanceOutcome::Done { first_offset: Offset(1708) };
     let answered = QueryOutcome::Answered { offset: Offset(1709), answer: b"20" };
+    let compared = CompareOutcome::Done { offset: Offset(1709), agreed: vec![NodeId(1), NodeId(3)] };
     vec![
         ("", ServerMessage::ConsumerOpened(consumer)),
         ("", ServerMessage::Binding { request_id: 5, binding: Box::new(binding) }),
@@ -85,5 +97,7 @@ pub(super) fn consumer_samples() -> Vec<(&'static str, ServerMessage<'static>)> 
         ),
         ("", ServerMessage::Terms { request_id: 5, terms: vec![id(1, 1), id(3, 40)] }),
         ("", ServerMessage::QueryReply { request_id: 5, outcome: answered }),
+        ("", ServerMessage::Replies(REPLIES)),
+        ("", ServerMessage::StatesCompared { request_id: 5, outcome: compared }),
     ]
 }

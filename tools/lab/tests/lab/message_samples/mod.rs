@@ -18,12 +18,12 @@ use tercet::protocol::archive::{
 };
 use tercet::protocol::client::{
     AckKind, AckRun, Advance, ChangeKind, ChangeOutcome, ClientHello, ClientHelloAccept, ClientHelloReply,
-    ClientMessage, CommitAnswer, CopyKind, Counter, Entries, EventRun, EventTimes, Events, GoodbyeReason,
-    LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MemberStart,
-    MembersAnswer, NodeRole, Opening, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish,
-    PublishAck, PublishError, PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, StatusReply,
-    Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, Suspects, TimeCount,
-    TimeHistogram, TransferOutcome, Work,
+    ClientMessage, CommitAnswer, CompareRequest, CopyKind, Counter, Entries, EventRun, EventTimes, Events,
+    GoodbyeReason, LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow,
+    MemberStart, MembersAnswer, NodeRole, Opening, PeerState, PeerStatus, ProducerOpened, ProducerRow,
+    Publish, PublishAck, PublishError, PublishErrorCode, Purpose, RequestErrorCode, ServerMessage,
+    StatusReply, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, Suspects,
+    TimeCount, TimeHistogram, TransferOutcome, Work,
 };
 use tercet::protocol::client::{
     Condition, Conditions, IdRuleRow, IdTopicRow, IdsChange, IdsReply, ReadKind, TableRead,
@@ -31,7 +31,7 @@ use tercet::protocol::client::{
 use tercet::protocol::frame::{HelloFlags, ProtocolOffer, RefuseCode, kind};
 use tercet::protocol::peer::{
     AppendHeader, CheckpointChunk, CopyState, DiskSpace, PeerAddress, PeerAddresses, PeerFrame, PeerHello,
-    PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, StandbyReport,
+    PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, StandbyReport, Vote, VoteReport,
     encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
 use tercet::raft::{AppendOutcome, Message};
@@ -51,6 +51,9 @@ fn encode_transaction(publish: Publish<'_>) -> Vec<u8> {
     ClientMessage::PublishTogether { conditions, publish }.encode(GROUP, &mut bytes);
     bytes
 }
+
+const COMPARISON: CompareRequest =
+    CompareRequest { offset: Offset(1707), stored_index: LogIndex(42), trusted: None };
 
 pub fn samples() -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
@@ -75,6 +78,9 @@ pub fn samples() -> Vec<(String, Vec<u8>)> {
     let mut bytes = Vec::new();
     ClientMessage::Publish(publish).encode(GROUP, &mut bytes);
     all.push(("publish".to_owned(), bytes));
+    let mut bytes = Vec::new();
+    ClientMessage::Call { service: "ledger", publish }.encode(GROUP, &mut bytes);
+    all.push(("call".to_owned(), bytes));
     let mut bytes = Vec::new();
     ClientMessage::PublishIf { if_offset: Offset(1707), publish }.encode(GROUP, &mut bytes);
     all.push(("publish_if".to_owned(), bytes));
@@ -164,7 +170,7 @@ fn append_frame(entries: Vec<Entry>) -> PeerFrame<'static> {
 const NODE_4: PeerAddress<'_> =
     PeerAddress { node_id: NodeId(4), client: "node-4.example:9001", peer: "node-4.example:9101" };
 
-fn reports() -> [Report; 15] {
+fn reports() -> [Report; 16] {
     let settings =
         RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20, slack_age_ns: None };
     let part = StatePart {
@@ -199,6 +205,10 @@ fn reports() -> [Report; 15] {
             index: LogIndex(42),
             saver: Some(NodeId(2)),
             request: 9,
+        })),
+        Report::Vote(Box::new(VoteReport {
+            abstains: false,
+            vote: Vote { index: LogIndex(42), hash: Some(7), ..Vote::default() },
         })),
         Report::Tables(Box::new(ServiceReport {
             name: "tables".to_owned(),
@@ -340,6 +350,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::ListWorkers { request_id: 5, name: "mailer" }),
         ("", ClientMessage::Topics { request_id: 5, offset: Offset::ZERO, filter: "orders.*" }),
         ("", ClientMessage::Query { request_id: 5, name: "ledger", offset: Offset(1707), request: b"bob" }),
+        ("", ClientMessage::CompareStates { request_id: 5, request: COMPARISON }),
         ("", ClientMessage::ListTerms { request_id: 5 }),
         ("", ClientMessage::UseProducer { name: "publish-1" }),
         ("", ClientMessage::ReadTable { request_id: 5, is_current: true, offset: Offset::ZERO, read }),
