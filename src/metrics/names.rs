@@ -51,7 +51,8 @@ pub const PRODUCERS_UNNEEDED: &str = "producers_unneeded";
 /// Active producers that are deleted when a new name needs their place.
 pub const PRODUCERS_UNUSED: &str = "producers_unused";
 
-// The service. `SERVICE_NAME` and `SERVICE_PROBLEM` are followed by a number and a part of a text.
+// The service. `SERVICE_NAME`, `SERVICE_PROBLEM` and `SERVICE_VERSION` are followed by a number and a part of a text.
+pub const SERVICE_AGREEMENT: &str = "service_agreement";
 pub const SERVICE_CONDITION: &str = "service_condition";
 pub const SERVICE_HAS_LATER_STATE: &str = "service_has_later_state";
 pub const SERVICE_IS_STARTING: &str = "service_is_starting";
@@ -63,6 +64,8 @@ pub const SERVICE_SAVED_AT: &str = "service_saved_at";
 pub const SERVICE_SAVED_BYTES: &str = "service_saved_bytes";
 pub const SERVICE_SAVED_OFFSET: &str = "service_saved_offset";
 pub const SERVICE_SAVING_MS: &str = "service_saving_ms";
+pub const SERVICE_VERSION: &str = "service_version";
+pub const SERVICE_WAS_OUTVOTED: &str = "service_was_outvoted";
 
 // One for each peer: `peer_is_member.2`.
 pub const PEER_CLOCK_OFFSET_US: &str = "peer_clock_offset_us";

@@ -17,9 +17,10 @@ use std::sync::Arc;
 use crate::agent::service::{AppliedOutputs, Input, Machine, ServicePlan, StateMachine};
 use crate::base::ids::Sequence;
 use crate::base::service::ServiceKind;
-use crate::client::{Outputs, StoredEvent, check_service_name};
+use crate::client::{ERROR_BYTES_MAX, Outputs, StoredEvent, check_service_name};
 use crate::entry::{EventView, RETRIES_PREFIX, Retry};
 use crate::node::NodeBuilder;
+use crate::protocol::client::{ReplyKind, ReplyView};
 
 /// Writes a copy of a [`Service`]'s state.
 pub type WriteState = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
@@ -72,11 +73,19 @@ pub trait Service {
     ///
     /// # Errors
     /// The event becomes a dead letter instead of its outputs, and the next one follows. Changes of the state stay, so check the
-    /// event first. The text of the error must be the same on every node.
+    /// event first. The text of the error must be the same on every node. A caller gets it in place of the [reply](Outputs::reply).
     fn apply(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>>;
 
     /// Answers a client. Events wait meanwhile. The request and the answer have at most 1 MiB each.
     fn query(&self, request: &[u8]) -> Vec<u8>;
+
+    /// A checksum of the state: equal states must give equal values, on every node and in every build. Events wait meanwhile.
+    ///
+    /// The nodes compare their states by it, and otherwise by the bytes of [`save`](Self::save). A state in a `HashMap` needs it, because
+    /// its bytes differ on each node.
+    fn hash(&self) -> Option<u64> {
+        None
+    }
 
     /// Copies the state. Events wait meanwhile. The closure writes the copy, on another thread.
     fn save(&self) -> WriteState;
@@ -111,13 +120,23 @@ pub fn plan_service<S: Service + 'static>(
     create: impl Fn() -> S + Send + Sync + 'static,
 ) -> ServicePlan {
     let own = Arc::<str>::from(name);
-    let create = move || Machine::Program(Box::new(Adapter { name: Arc::clone(&own), service: create() }));
-    ServicePlan { kind: ServiceKind::Program, name: name.to_owned(), create: Arc::new(create) }
+    let create = move || Machine::Program(Box::new(Adapter::new(Arc::clone(&own), create())));
+    ServicePlan {
+        kind: ServiceKind::Program,
+        name: name.to_owned(),
+        version: String::new(),
+        create: Arc::new(create),
+    }
 }
 
 struct Adapter<S> {
     name: Arc<str>,
     service: S,
+    /// The events have the limits of cluster version 10.
+    is_extended: bool,
+    /// The reply to the last event, or the text of its error.
+    reply: Vec<u8>,
+    reply_kind: ReplyKind,
 }
 
 /// The event as a service sees it.
@@ -145,14 +164,29 @@ struct Place {
 }
 
 impl<S: Service> Adapter<S> {
+    const fn new(name: Arc<str>, service: S) -> Self {
+        Self { name, service, is_extended: true, reply: Vec::new(), reply_kind: ReplyKind::Replied }
+    }
+
+    fn clear_reply(&mut self) {
+        self.reply.clear();
+        self.reply_kind = ReplyKind::Replied;
+    }
+
     fn apply_event(&mut self, event: StoredEvent<'_>, next_output: Sequence) -> AppliedOutputs {
-        let mut outputs = Outputs::of_service(&self.name, &event, next_output);
+        let mut outputs = Outputs::of_service(&self.name, &event, next_output, self.is_extended);
+        self.clear_reply();
+        outputs.swap_reply(&mut self.reply);
         // `check` returns the first error of `Outputs::send`, which the program may have ignored.
         let applied = self.service.apply(event, &mut outputs).and_then(|()| Ok(outputs.check()?));
+        outputs.swap_reply(&mut self.reply);
         if let Err(error) = applied {
-            outputs = Outputs::of_service(&self.name, &event, next_output);
-            let sent = outputs.send_dead_letter(&self.name, &event, &error.to_string());
+            let text = error.to_string();
+            outputs = Outputs::of_service(&self.name, &event, next_output, self.is_extended);
+            let sent = outputs.send_dead_letter(&self.name, &event, &text);
             sent.expect("an event fits into a dead letter without its attributes");
+            self.reply = text[..text.floor_char_boundary(ERROR_BYTES_MAX)].into();
+            self.reply_kind = ReplyKind::Rejected;
         }
         let (count, bytes) = outputs.into_encoded();
         AppliedOutputs { count, bytes }
@@ -161,16 +195,26 @@ impl<S: Service> Adapter<S> {
 
 impl<S: Service> StateMachine for Adapter<S> {
     fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> AppliedOutputs {
-        let Input { entry, offset, producer, ref event, is_replayed } = *input;
+        let Input { entry, offset, producer, ref event, is_replayed, is_extended } = *input;
+        self.is_extended = is_extended;
         // An older retry was for an earlier service with this name. This one has got the original.
         let is_for_another = Retry::find(producer, event.attributes)
             .is_some_and(|retry| retry.consumer != &*self.name || is_replayed);
         if event.is_timer_row() || event.topic.starts_with(RETRIES_PREFIX) || is_for_another {
+            self.clear_reply();
             return AppliedOutputs::default();
         }
         let place =
             Place { offset: offset.0, index: entry.index.0, written_unix_ns: entry.timestamp_unix_ns };
         self.apply_event(to_stored(event, producer, place), next_output)
+    }
+
+    fn reply(&self) -> ReplyView<'_> {
+        ReplyView { kind: self.reply_kind, body: &self.reply }
+    }
+
+    fn hash(&self) -> Option<u64> {
+        self.service.hash()
     }
 
     fn query(&self, request: &[u8]) -> Vec<u8> {

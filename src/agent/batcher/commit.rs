@@ -38,9 +38,10 @@ impl<C: Clock> Batcher<C> {
         let applied = self.cx.log.applied();
         self.cx.rings.commit_tail.set_committed(applied.index.0, applied.last_offset().0);
         self.set_commit_hint();
-        self.services.iter_mut().for_each(Services::wake);
         let producers_max = self.members.configurations().newest().producers_max;
         self.publishing.reply_to_clients(commit, producers_max, &mut self.cx);
+        // The service must know its callers before it applies their calls.
+        self.services.iter_mut().for_each(Services::send_entries);
     }
 
     /// Passes a committed entry to delivery, unless a short turn has done that.

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use super::callers::Callers;
 use super::log_tail::LogTail;
 use super::settings::{BatcherCounters, BatcherSettings};
 use crate::agent::rings::BatcherRings;
@@ -18,7 +19,7 @@ use crate::agent::rings::control::{Control, Fatal};
 use crate::base::ids::{NodeId, Offset, Term};
 use crate::entry::{ArchiveRules, EventView, checked_events};
 use crate::metrics::Counters;
-use crate::protocol::client::{Leader, PublishErrorCode, RequestErrorCode, ServerMessage};
+use crate::protocol::client::{AckRun, Leader, PublishErrorCode, RequestErrorCode, ServerMessage};
 use crate::protocol::peer::DiskSpace;
 use crate::raft::Raft;
 use crate::stream::KnownProducer;
@@ -43,6 +44,7 @@ pub struct Context {
     pub rings: BatcherRings,
     pub log_backlog: Backlog<LogCommand>,
     pub reply_backlog: Backlog<BatcherReply>,
+    pub callers: Callers,
     pub control: Control,
     /// The term and its leader, as clients were notified last.
     pub announced_leader: (Term, Option<NodeId>),
@@ -65,6 +67,7 @@ impl Context {
     pub fn flush_backlogs(&mut self) -> usize {
         self.log_backlog.flush(&mut self.rings.to_writer)
             + self.reply_backlog.flush(&mut self.rings.to_dispatcher)
+            + self.callers.flush()
     }
 
     pub fn send_to_writer(&mut self, command: LogCommand) {
@@ -73,6 +76,12 @@ impl Context {
 
     pub fn reply(&mut self, reply: BatcherReply) {
         self.reply_backlog.send(&mut self.rings.to_dispatcher, reply);
+    }
+
+    /// The events are committed.
+    pub fn acknowledge(&mut self, connection: ConnectionId, run: AckRun) {
+        self.reply(BatcherReply::Ack { connection, run });
+        self.callers.note_ack(connection, run, self.log.applied().last_offset());
     }
 
     pub fn answer(&mut self, connection: ConnectionId, message: &ServerMessage<'_>) {

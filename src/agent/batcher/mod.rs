@@ -21,6 +21,7 @@
 //! The state belongs to parts with private fields, which `docs/CODE_STRUCTURE.md` lists. The methods of [`Batcher`] connect them.
 //! This file also appends the trims that `retention/` plans, and has read-only methods for the invariants of the simulator.
 
+mod callers;
 mod checkpoint;
 mod commit;
 mod context;
@@ -214,7 +215,7 @@ impl<C: Clock> Agent for Batcher<C> {
     }
 
     fn is_stalled(&self) -> bool {
-        !self.cx.log_backlog.is_empty() || !self.cx.reply_backlog.is_empty()
+        !self.cx.log_backlog.is_empty() || !self.cx.reply_backlog.is_empty() || self.cx.callers.is_backed_up()
     }
 }
 

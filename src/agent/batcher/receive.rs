@@ -14,6 +14,7 @@ use crate::agent::rings::commands::{
 };
 use crate::base::clock::Clock;
 use crate::base::ids::{Incarnation, NodeId};
+use crate::base::service::ServiceKind;
 use crate::entry::Member;
 use crate::protocol::peer::Report;
 use crate::raft::Message;
@@ -117,6 +118,9 @@ impl<C: Clock> Batcher<C> {
                 // A peer sends reports only after it has stored this node's start (the id of this run). Its reply to a hello proves
                 // nothing, because a process on a copied data directory gets one too.
                 self.members.note_start_seen(&mut self.cx);
+                if matches!(report, Report::Vote(_)) {
+                    self.services[ServiceKind::Program as usize].count_soon();
+                }
                 let report = self.limit_to_confirmed(report);
                 // Each `receive_for_*` call handles the reports of its part, and returns any other report.
                 let report = report.and_then(|report| self.receive_for_lists(from, report));

@@ -12,14 +12,14 @@ use super::context::Refusal;
 use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
 use crate::agent::connections::access::LimitedClient;
-use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
+use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, PublishFrame, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
 use crate::base::service::ServiceKind;
 use crate::entry::{OpenProducer, RETRY_SUFFIX};
 use crate::protocol::client::{
-    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, RequestErrorCode, ServerMessage,
-    StatusReply,
+    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, PublishErrorCode, RequestErrorCode,
+    ServerMessage, StatusReply,
 };
 use crate::protocol::frame::{Frame, Protocol};
 use crate::raft::{ProgressState, Role};
@@ -61,12 +61,12 @@ impl<C: Clock> Batcher<C> {
 
     fn take_request(&mut self, request: BatcherRequest) {
         match request {
-            BatcherRequest::Publish(frame) => match self.obstacle_to_events(&frame) {
-                Some(Refusal { code, text }) => {
-                    Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx)
-                }
-                None => self.publishing.take_events(frame, 0, &mut self.cx),
-            },
+            BatcherRequest::Publish(frame) => self.take_events(frame, None),
+            BatcherRequest::Call(frame, service) => {
+                self.cx.callers.add(frame.connection);
+                let obstacle = self.obstacle_to_calls(&service);
+                self.take_events(frame, obstacle);
+            }
             BatcherRequest::PublishIf(frame, if_offset) => self.take_condition(frame, if_offset),
             BatcherRequest::PublishTogether(frame, conditions) => {
                 match self.obstacle_to_transaction(&frame, &conditions) {
@@ -85,7 +85,10 @@ impl<C: Clock> Batcher<C> {
             BatcherRequest::ConsumerClosed { connection, consumer } => {
                 self.publishing.note_closed_consumer(consumer, connection, &self.cx);
             }
-            BatcherRequest::PublisherClosed(connection) => self.publishing.note_closed_publisher(connection),
+            BatcherRequest::PublisherClosed(connection) => {
+                self.cx.callers.remove(connection);
+                self.publishing.note_closed_publisher(connection);
+            }
             BatcherRequest::Message { connection, limited, protocol, header, payload } => {
                 let message = protocol.decode_request(Frame { header, payload: &payload });
                 self.take_message(
@@ -95,6 +98,13 @@ impl<C: Clock> Batcher<C> {
                     message.expect("the dispatcher has decoded this frame"),
                 );
             }
+        }
+    }
+
+    fn take_events(&mut self, frame: PublishFrame, obstacle: Option<Refusal<PublishErrorCode>>) {
+        match obstacle.or_else(|| self.obstacle_to_events(&frame)) {
+            Some(Refusal { code, text }) => Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx),
+            None => self.publishing.take_events(frame, 0, &mut self.cx),
         }
     }
 
@@ -181,6 +191,7 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::Query { name, offset, request, .. } => {
                 self.query_service(to, name, offset, request)
             }
+            ClientMessage::CompareStates { request, .. } => self.compare_states(to, request),
             ClientMessage::ReadTable { is_current, offset, read, .. } => {
                 self.read_table(to, (!is_current).then_some(offset), read, limited);
             }
@@ -194,6 +205,7 @@ impl<C: Clock> Batcher<C> {
             | ClientMessage::OpenConsumer { .. }
             | ClientMessage::Copy { .. }
             | ClientMessage::Publish(_)
+            | ClientMessage::Call { .. }
             | ClientMessage::PublishIf { .. }
             | ClientMessage::PublishTogether { .. }
             | ClientMessage::Advance(_) => {}

@@ -11,28 +11,31 @@
 //! program's service is added to the count of subscribers.
 
 use super::Batcher;
-use super::service::{Services, View, service_start};
+use super::callers::Callers;
+use super::context::Refusal;
+use super::service::{LogClaim, NotCompared, Services, View, service_start};
 use crate::agent::rings::commands::ReplyTo;
-use crate::agent::service::BatcherServiceRings;
-use crate::agent::service::Question;
+use crate::agent::service::{LocalParts, Question};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::service::ServiceKind::{self, Program, Tables};
+use crate::protocol::client::{CompareOutcome, CompareRequest, PublishErrorCode, ServerMessage};
 use crate::protocol::peer::ServiceReport;
 
 impl<C: Clock> Batcher<C> {
     /// Gives this node a service of each kind that has a name and rings.
     #[must_use]
-    pub fn with_services(mut self, services: [Option<(String, BatcherServiceRings)>; 2]) -> Self {
-        if services[Program as usize].is_some() {
+    pub fn with_services(mut self, mut services: [Option<LocalParts>; 2]) -> Self {
+        if let Some(program) = &mut services[Program as usize] {
             // The service needs each commit at once, so it counts as a subscriber, even at the limit. The tables of a follower can wait for
             // the next message.
             let _ = self.cx.rings.subscribers.try_enter(usize::MAX);
+            self.cx.callers = Callers::new(program.rings.acked.take());
         }
-        for (own, service) in self.services.iter_mut().zip(services) {
-            let Some((name, rings)) = service else { continue };
+        for (own, parts) in self.services.iter_mut().zip(services) {
+            let Some(parts) = parts else { continue };
             own.update_use(self.publishing.producers());
-            own.set_local(name, rings, self.publishing.position(&self.cx.log).index);
+            own.set_local(parts, self.publishing.position(&self.cx.log).index, self.cx.log.last().index);
         }
         self
     }
@@ -102,7 +105,11 @@ impl<C: Clock> Batcher<C> {
         if let Some(name) = new_service {
             self.publishing.open_service(&name, self.retention.log_start(), &mut self.cx);
         }
-        self.services[kind as usize].send_report(report, &mut self.peers, &self.cx);
+        let is_compared = kind == Program && self.publishing.producers().has_comparisons();
+        self.services[kind as usize].send_report(report, is_compared, &mut self.peers, &self.cx);
+        if is_compared {
+            self.compare_if_due(other_claim);
+        }
         let (services, view) = self.services_with_view(kind);
         // This is the first event that no node's service has applied.
         let position = services.finish_update(&view);
@@ -117,6 +124,45 @@ impl<C: Clock> Batcher<C> {
                 self.cx.counters.timers_late_ms.set(late_ns.unwrap_or(0) / NS_PER_MS);
             }
         }
+    }
+
+    fn compare_if_due(&mut self, tables_claim: Option<LogClaim>) {
+        let can_append = self.publishing.can_append(&self.cx);
+        let (service, view) = self.services_with_view(Program);
+        service.count_votes(&view);
+        service.end_fulfilled_requests();
+        if can_append
+            && let Some(comparison) = service.plan_round(tables_claim, &view)
+            && let Some(index) = self.publishing.append_comparison(&comparison, &mut self.cx)
+        {
+            self.services[Program as usize].note_appended_round(self.cx.raft.term(), index);
+        }
+    }
+
+    pub(super) fn compare_states(
+        &mut self,
+        ReplyTo { connection, request_id }: ReplyTo,
+        request: CompareRequest,
+    ) {
+        let (service, view) = self.services_with_view(Program);
+        let result = service.request_comparison(request, &view);
+        let outcome = match &result {
+            Ok(result) => CompareOutcome::Done { offset: result.offset, agreed: result.agreed.clone() },
+            Err(NotCompared::Waiting(text)) => CompareOutcome::Waiting { text },
+            Err(NotCompared::Failed(text)) => CompareOutcome::Failed { text },
+        };
+        self.cx.answer(connection, &ServerMessage::StatesCompared { request_id, outcome });
+    }
+
+    /// Why this leader takes no calls of the service with this name.
+    pub(super) fn obstacle_to_calls(&mut self, name: &str) -> Option<Refusal<PublishErrorCode>> {
+        let (service, view) = self.services_with_view(Program);
+        view.cx.raft.is_leader().then(|| service.obstacle_to_calls(name, &view)).flatten()
+    }
+
+    /// Whether a file of this node may have a reply that this entry has dropped.
+    pub(super) fn has_own_snapshot_before(&self, index: LogIndex) -> bool {
+        self.services[Program as usize].has_own_snapshot_before(index)
     }
 
     pub(super) fn query_service(&mut self, reply_to: ReplyTo, name: &str, offset: Offset, request: &[u8]) {

@@ -4,11 +4,13 @@
 //! event and sends it, and another only takes the log writer's report and acknowledges. They call the same functions as a whole turn.
 //!
 //! A short turn counts as work, so another turn follows at once. After an acknowledgement, that turn is a whole one. It applies the entry
-//! before it takes any request, so each read that follows the acknowledgement sees the event.
+//! before it takes any request, so each read that follows the acknowledgement sees the event. The service gets the entry at once,
+//! because a caller waits for its reply in place of the acknowledgement.
 
 use super::Batcher;
 use crate::agent::rings::commands::{BatcherRequest, LogEvent};
 use crate::base::clock::Clock;
+use crate::base::service::ServiceKind;
 use crate::entry::EntryKind;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,8 +43,10 @@ impl<C: Clock> Batcher<C> {
 
     fn seal_arrived_events(&mut self) -> usize {
         let mut work = 0;
-        while matches!(self.cx.rings.from_dispatcher.peek(), Some(BatcherRequest::Publish(_)))
-            && work < self.cx.settings.limits.requests_limit
+        while matches!(
+            self.cx.rings.from_dispatcher.peek(),
+            Some(BatcherRequest::Publish(_) | BatcherRequest::Call(..))
+        ) && work < self.cx.settings.limits.requests_limit
             && self.take_publishers_request()
         {
             work += 1;
@@ -80,6 +84,9 @@ impl<C: Clock> Batcher<C> {
             }
             self.cx.rings.commit_tail.set_committed(last.index.0, last.last_offset().0);
             self.publishing.acknowledge_publishers(last.index, &mut self.cx);
+            if let Some(entry) = self.cx.log.entries().get(last.index) {
+                self.services[ServiceKind::Program as usize].send_early(entry);
+            }
         }
         work
     }

@@ -146,6 +146,7 @@ impl<C: Clock> Batcher<C> {
                 rings,
                 log_backlog: Backlog::default(),
                 reply_backlog: Backlog::default(),
+                callers: super::callers::Callers::default(),
                 control,
                 announced_leader: (Term::ZERO, None),
                 service_position: Offset::ZERO,

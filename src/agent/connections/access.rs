@@ -91,6 +91,10 @@ impl LimitedClient {
                     .chain([Permission::Publish(publish)])
                     .find_map(|part| self.explain_refusal(part));
             }
+            Permission::Call(service, publish) => {
+                let parts = [Permission::Read(service), Permission::Publish(publish)];
+                return parts.into_iter().find_map(|part| self.explain_refusal(part));
+            }
             Permission::Administer => (false, "administer the cluster".to_owned()),
         };
         (!is_allowed).then(|| self.refuse(&action))

@@ -11,30 +11,31 @@
 //! The dispatcher changes only its connections, their budgets, its metrics, and the assignment of partitions to workers (`workers`).
 //! *Credits* are the events and bytes that a client may have unacknowledged.
 
+mod events;
 mod fair_share;
 mod publish_errors;
+mod replies;
 mod stage_recorder;
 mod workers;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use self::fair_share::{FairShare, Uncommitted};
 use self::publish_errors::publish_error_text;
+use self::replies::CallerState;
 use self::stage_recorder::StageRecorder;
 use self::workers::Workers;
 use super::Agent;
-use super::connections::access::{LimitedClient, User};
+use super::connections::access::User;
 use super::connections::clients::Clients;
 use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::rings::DispatcherRings;
-use super::rings::commands::{
-    AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, IdLengths, PublishFrame, Rows,
-};
-use crate::base::ids::{GroupId, Offset, ProducerId, Sequence};
+use super::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId};
+use super::service::DispatcherServiceRings;
+use crate::base::ids::{GroupId, Offset, ProducerId};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness};
-use crate::entry::{Durability, ID_ATTRIBUTE, PARTITIONS, check_event, next_checked};
+use crate::entry::{Durability, PARTITIONS};
 use crate::metrics::{BucketCount, Counter, CounterKey, Counters};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
@@ -110,6 +111,7 @@ struct ClientState {
     consumers: VecDeque<ProducerId>,
     /// The client has sent `work`, so it may open only those partitions of its consumer that the leader has assigned to it.
     is_worker: bool,
+    caller: Option<CallerState>,
 }
 
 impl ClientState {
@@ -125,6 +127,9 @@ pub struct Dispatcher<N: Net> {
     clients: Clients<N, ClientState>,
     limits: DispatcherLimits,
     rings: DispatcherRings<N::Stream>,
+    service: Option<DispatcherServiceRings>,
+    /// Since when the next replies of the service wait for their caller.
+    caller_full_since_ns: Option<u64>,
     /// Clients with answers to write or bytes to read.
     active: Vec<u32>,
     /// Clients that wait for a commit before they are read again.
@@ -154,7 +159,7 @@ impl<N: Net> Agent for Dispatcher<N> {
             self.close(*client);
             work += 1;
         }
-        work += self.take_replies();
+        work += self.take_replies() + self.take_from_service();
         if self.shares.is_update_due(now_ns) {
             let answers = self.clients.iter().map(|client| &client.state);
             self.shares.update(answers.flat_map(|state| [&state.uncommitted, &state.outputs]), now_ns);
@@ -180,7 +185,7 @@ impl<N: Net> Agent for Dispatcher<N> {
     }
 
     fn is_stalled(&self) -> bool {
-        !self.held.is_empty() || !self.active.is_empty()
+        !self.held.is_empty() || !self.active.is_empty() || self.caller_full_since_ns.is_some()
     }
 }
 
@@ -199,6 +204,8 @@ impl<N: Net> Dispatcher<N> {
             workers: Workers::new(rings.commit_tail.clone()),
             limits,
             rings,
+            service: None,
+            caller_full_since_ns: None,
             active: Vec::new(),
             full: Vec::new(),
             shares: FairShare::new(limits.shared_bytes_min),
@@ -237,7 +244,10 @@ impl<N: Net> Dispatcher<N> {
         match reply {
             BatcherReply::Ack { connection, run } => {
                 self.release(connection, u64::from(run.count));
-                if let Some(client) = self.client(connection) {
+                let caller = self.clients.find(connection).and_then(|client| client.state.caller.as_mut());
+                if let Some(caller) = caller.filter(|_| run.kind.has_reply()) {
+                    caller.awaited += i64::from(run.count);
+                } else if let Some(client) = self.client(connection) {
                     push_run(
                         &mut client.state.runs,
                         AckRun { kind: client.protocol.convert_ack(run.kind), ..run },
@@ -278,6 +288,7 @@ impl<N: Net> Dispatcher<N> {
                 if self.clients.announce_leader(term, leader) {
                     self.active.extend(self.clients.iter().map(|client| client.id.slot));
                     self.restart_workers();
+                    self.redirect_callers();
                 }
             }
             BatcherReply::CloseClients => {
@@ -318,6 +329,10 @@ impl<N: Net> Dispatcher<N> {
         // The client resends its events to the new leader.
         self.release(connection, u64::MAX);
         self.release_outputs(connection, u64::MAX);
+        self.send_redirect(connection);
+    }
+
+    fn send_redirect(&mut self, connection: ConnectionId) {
         let redirect = ServerMessage::Redirect(self.clients.greeter().other_leader());
         self.send(connection, |group, out| redirect.encode(group, out));
     }
@@ -453,7 +468,8 @@ impl<N: Net> Dispatcher<N> {
         }
 
         let may_write = client.connection.writable && !client.connection.outbox.is_empty();
-        let has_more = has_unread(&mut client);
+        // A paused caller gets its next turn with a reply, or when its socket takes more.
+        let has_more = has_unread(&mut client) && !self.is_paused(&client);
         let is_full = has_more && self.is_full(&client);
         if is_full {
             self.full.push(slot);
@@ -476,6 +492,7 @@ impl<N: Net> Dispatcher<N> {
             self.held.is_empty()
                 && self.publish_bytes < self.limits.publish_bytes_limit
                 && !self.is_full(client)
+                && !self.is_paused(client)
         } else {
             self.rings.control_to_batcher.slots() > 0
         }
@@ -564,7 +581,7 @@ impl<N: Net> Dispatcher<N> {
         &mut self,
         id: ConnectionId,
         user: &User,
-        ClientState { uncommitted, is_worker, .. }: &mut ClientState,
+        ClientState { uncommitted, is_worker, caller, .. }: &mut ClientState,
         &Received { ref message, protocol, frame, .. }: &Received<'_>,
         received: Option<&SharedBytes>,
     ) -> Result<Handled, String> {
@@ -604,6 +621,11 @@ impl<N: Net> Dispatcher<N> {
                 self.use_credit(uncommitted, publish)?;
                 Handled::Request(BatcherRequest::Publish(self.parse_publish(id, limited, publish, received)?))
             }
+            ClientMessage::Call { service, publish } => {
+                self.use_credit(uncommitted, publish)?;
+                let frame = self.parse_publish(id, limited, publish, received)?;
+                Handled::Request(BatcherRequest::Call(frame, CallerState::note_call(caller, service)))
+            }
             ClientMessage::PublishIf { publish: Publish { event_count: 2.., .. }, .. } => {
                 return Err("invalid publish_if frame: it has several events".to_owned());
             }
@@ -642,74 +664,6 @@ impl<N: Net> Dispatcher<N> {
         {
             self.workers.note_reset(name);
         }
-    }
-
-    /// Adds the events to the client's uncommitted events, and checks its credit. Call this before `parse_publish`: the batcher would never
-    /// return the bytes of a refused frame.
-    fn use_credit(&mut self, uncommitted: &mut Uncommitted, publish: &Publish<'_>) -> Result<(), String> {
-        self.shares.add(uncommitted, publish.event_count.into(), publish.bytes.len() as u64, self.now_ns);
-        let limit = self.limits.credits.events;
-        if uncommitted.events > u64::from(limit) {
-            return Err(format!("credit exceeded: more than {limit} unacknowledged events"));
-        }
-        Ok(())
-    }
-
-    /// Checks the events, and adds their size to `publish_bytes`. The frame shares the memory of `received`, or else gets a copy.
-    fn parse_publish(
-        &mut self,
-        connection: ConnectionId,
-        limited: Option<Arc<LimitedClient>>,
-        publish: &Publish<'_>,
-        received: Option<&SharedBytes>,
-    ) -> Result<PublishFrame, String> {
-        let mut at = 0;
-        let mut previous = None::<Sequence>;
-        let mut id_bytes = None;
-        let mut rows = Rows::None;
-        for _ in 0..publish.event_count {
-            let event = check_event(&publish.bytes[at..])
-                .map_err(|error| format!("invalid event in a publish frame: {error}"))?;
-            // `LimitedClient` stops checking at such an event, so accepting the frame would bypass the permissions.
-            if event.producer_slot() != 0 {
-                return Err("invalid event in a publish frame: its producer_slot is not zero".to_owned());
-            }
-            if previous.is_some_and(|previous| event.sequence() != previous.next()) {
-                return Err("invalid publish frame: its sequences are not contiguous".to_owned());
-            }
-            if event.has_attributes()
-                && let Some((event, _)) = next_checked(&publish.bytes[at..])
-            {
-                if let Some(id) = event.attributes.get(ID_ATTRIBUTE) {
-                    let known = id_bytes.unwrap_or(IdLengths { least: id.len(), most: id.len() });
-                    let least = known.least.min(id.len());
-                    let most = known.most.max(id.len());
-                    id_bytes = Some(IdLengths { least, most });
-                }
-                rows = rows.max(Rows::of(&event));
-            }
-            previous = Some(event.sequence());
-            at += event.event_bytes();
-        }
-        if at != publish.bytes.len() {
-            return Err("invalid publish frame: extra bytes after the last event".to_owned());
-        }
-
-        self.counters.publish_frames.increment();
-        self.publish_bytes += publish.bytes.len();
-        let events = received.map_or_else(|| publish.bytes.to_vec().into(), |all| all.share(publish.bytes));
-        Ok(PublishFrame {
-            connection,
-            limited,
-            producer_id: publish.producer_id,
-            epoch: publish.epoch,
-            last_sequence: previous.unwrap_or(Sequence::ZERO),
-            events,
-            id_bytes,
-            rows,
-            is_transaction: false,
-            received_ns: self.now_ns,
-        })
     }
 }
 

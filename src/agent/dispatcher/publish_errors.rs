@@ -24,6 +24,8 @@ pub(super) fn publish_error_text(code: PublishErrorCode) -> String {
             "the tables take no rows now; try again".to_owned()
         }
         PublishErrorCode::IdsFull => "the cluster has no space for more ids; see `tercet ids`".to_owned(),
+        PublishErrorCode::NoService => "the cluster has no such service; see `tercet status`".to_owned(),
+        PublishErrorCode::ServiceNotReady => "the service can't reply now; try again".to_owned(),
         PublishErrorCode::BadTime => "this row can't have a time; leave it out".to_owned(),
         PublishErrorCode::Malformed => "invalid encoding of the event; update the client".to_owned(),
         PublishErrorCode::NotAllowed => {

@@ -32,7 +32,7 @@ use crate::archive::Archive;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Readiness;
-use crate::entry::{CopiedList, Entry, EntryKind, EntryView, NEVER, Passing, Place};
+use crate::entry::{CopiedList, Entry, EntryView, NEVER, Passing, Place};
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
 use crate::metrics::{Counters, names};
 use crate::stream::TopicFilter;
@@ -377,12 +377,17 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let Some(request) = rings.and_then(|rings| rings.requests.pop()) else { return 0 };
         self.apply_segment_changes();
         let ReadRequest { wanted, first, upto, bytes_max } = request;
-        let kind = if wanted == Wanted::StateParts { EntryKind::ServiceState } else { EntryKind::Events };
         let mut entries = Vec::new();
-        let read = self.log.visit_kind(Some(kind), first, upto, bytes_max, |entry| {
-            entries.extend(is_wanted(wanted, entry).then(|| Entry::copy_of(entry)));
-            true
-        });
+        let read = self.log.visit_kinds(
+            |kind| wanted.includes(kind),
+            first,
+            upto,
+            bytes_max,
+            |entry| {
+                entries.extend(is_wanted(wanted, entry).then(|| Entry::copy_of(entry)));
+                true
+            },
+        );
         self.check(&read);
         let reply = ReadReply { request, found: read.map(|end| ReadEntries { entries, end }) };
         let sent = self.services[place].as_mut().map(|rings| rings.replies.push(reply).is_ok());

@@ -555,6 +555,7 @@ impl<D: Disk> RepairAgent<D> {
         let reply = match request {
             BatcherRequest::ConsumerClosed { .. } | BatcherRequest::PublisherClosed(_) => return,
             BatcherRequest::Publish(frame)
+            | BatcherRequest::Call(frame, _)
             | BatcherRequest::PublishIf(frame, _)
             | BatcherRequest::PublishTogether(frame, _)
             | BatcherRequest::Advance(AdvanceFrame { outputs: frame, .. }) => {

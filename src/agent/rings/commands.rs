@@ -302,6 +302,8 @@ pub struct AdvanceFrame {
 pub enum BatcherRequest {
     /// Events to append.
     Publish(PublishFrame),
+    /// Events whose client waits for the replies of the service with this name.
+    Call(PublishFrame, Arc<str>),
     /// One row, and the version that its key must have.
     PublishIf(PublishFrame, Offset),
     /// A transaction.

@@ -107,7 +107,7 @@ impl Feed {
     /// `wanted`, so the caller must check the entry's kind.
     pub(super) fn next_entry(&mut self, cursor: &mut Cursor) -> Option<Entry> {
         let mut upto = LogIndex(self.rings.commit_tail.readable_index());
-        if cursor.wanted == Wanted::Events {
+        if cursor.wanted == Wanted::Inputs {
             // The cursor has already passed or fetched these entries.
             while self.rings.entries.peek().is_some_and(|entry| entry.index() < cursor.end) {
                 self.take_new_entry();

@@ -6,6 +6,7 @@ use std::io::{self, Read, Write};
 
 use crate::base::ids::{Offset, Sequence};
 use crate::entry::{EntryHeader, EventView};
+use crate::protocol::client::ReplyView;
 use crate::tables::Tables;
 
 /// An event for the state machine.
@@ -16,12 +17,14 @@ pub struct Input<'a> {
     pub event: EventView<'a>,
     /// The event is older than the service.
     pub is_replayed: bool,
+    /// The service has the limits of cluster version 10.
+    pub is_extended: bool,
 }
 
 /// The events that the state machine publishes for one input.
 #[derive(Default)]
 pub struct AppliedOutputs {
-    pub count: u16,
+    pub count: u32,
     /// The encoded events.
     pub bytes: Vec<u8>,
 }
@@ -34,7 +37,12 @@ pub trait StateMachine {
     /// The first output has the sequence `next_output`.
     fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> AppliedOutputs;
 
+    /// The reply to the last input.
+    fn reply(&self) -> ReplyView<'_>;
+
     fn query(&self, request: &[u8]) -> Vec<u8>;
+
+    fn hash(&self) -> Option<u64>;
 
     fn save(&self) -> WriteState;
 
@@ -55,6 +63,13 @@ impl Machine {
                 tables.apply_event(&input.event, input.producer, input.offset.0, input.entry.log_time_ns);
                 AppliedOutputs::default()
             }
+        }
+    }
+
+    pub fn hash(&self) -> Option<u64> {
+        match self {
+            Self::Program(program) => program.hash(),
+            Self::Tables(_) => None,
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! batcher ═ new entries, assignments, queries ═▶ service ═ outputs, answers, saved states ═▶ batcher
-//! reader  ═ older entries, saved states ══▶
+//! reader  ═ older entries, saved states ══▶               ═ replies ═▶ dispatcher
 //! ```
 //!
 //! The program's code may be slow, hang or panic. So this is no [`Agent`](super::Agent), and no agent ever waits for it.
@@ -12,26 +12,41 @@
 //! continues.
 //!
 //! An *assignment* is the batcher's latest message about the service: its id, its snapshot, and whether this node leads. The runner
-//! *pauses* while too many of its outputs are not in the log yet. It writes only the `marker` file, which detects repeated crashes.
+//! *pauses* while too many of its outputs are not in the log yet. It writes only the `marker` file, which detects repeated crashes, and
+//! the node's own snapshots.
 //!
 //! Each node keeps its outputs until it finds them in the log. So a new leader can write the missing outputs, and a difference reveals a
 //! program that is not deterministic. Another thread encodes each snapshot.
+//!
+//! From cluster version 10 on, a service is *extended*: it replies to calls, and can have more outputs. Old events must keep their results,
+//! so a service of release 0.5 becomes extended only at its first `compare` entry.
 
+mod callers;
+mod compare;
 mod feed;
+mod load;
 mod machine;
 mod marker;
 mod outputs;
+mod own_snapshots;
 mod question;
+mod replies;
 mod rings;
 mod snapshot;
 
+pub use compare::replaces_outvoted;
+pub use load::load_state;
 pub use machine::{AppliedOutputs, Input, Machine, StateMachine, WriteState};
 pub use marker::{Marker, Markers};
+pub use outputs::is_same_output;
+pub use own_snapshots::{OwnSnapshotHeader, SnapshotDirectory, SnapshotFiles};
 pub use question::{Answer, Question};
+pub use replies::{LAYOUTS, StoredReplies};
 pub use rings::{
-    AllServiceRings, BatcherServiceRings, Claim, FeedRings, Phase, ProgressView, QUERIES_MAX, Query,
-    ReadEntries, ReadReply, ReadRequest, ReaderServiceRings, RunnerRings, SaveOrder, SavePiece,
-    ServiceAssignment, ServiceEvent, ServiceOutputs, ServiceRings, StartedSave, Wanted, service_rings,
+    AckedCalls, AgentWakes, AllServiceRings, BatcherServiceRings, Claim, DispatcherServiceRings, FeedRings,
+    ForCaller, LocalParts, Outvote, Phase, ProgressView, QUERIES_MAX, Query, ReadEntries, ReadReply,
+    ReadRequest, ReaderServiceRings, RunnerRings, SaveOrder, SavePiece, ServiceAssignment, ServiceEvent,
+    ServiceOutputs, ServiceRings, StartedSave, Wanted, service_rings,
 };
 
 use std::collections::VecDeque;
@@ -40,16 +55,22 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
+use self::callers::Callers;
+use self::compare::Voting;
 use self::feed::{Cursor, Feed};
 use self::outputs::KeptOutputs;
-use self::snapshot::{Saver, StateReader};
+use self::own_snapshots::OwnSnapshots;
+use self::replies::Call;
+use self::snapshot::{Destinations, Saver};
 use super::rings::backlog::Backlog;
 use super::rings::control::Control;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId, Sequence};
+use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId};
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::base::service::ServiceKind;
-use crate::entry::{Entry, EventView, EventsView, STATE_PART_BYTES_MAX, StatePart};
+use crate::entry::{
+    Entry, EntryKind, EventView, EventsView, ProducerRef, Proof, STATE_PART_BYTES_MAX, StatePart,
+};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::stream::TABLES_NAME;
 
@@ -64,6 +85,8 @@ const COMPACTION_INTERVAL_NS: u64 = 10 * NS_PER_S;
 pub struct ServicePlan {
     pub kind: ServiceKind,
     pub name: String,
+    /// The build of the program, for the status. It is empty for the tables.
+    pub version: String,
     pub create: Arc<dyn Fn() -> Machine + Send + Sync>,
 }
 
@@ -71,7 +94,7 @@ impl ServicePlan {
     /// The built-in service that each node runs.
     pub fn of_tables() -> Self {
         let create = Arc::new(|| Machine::Tables(Box::default()));
-        Self { kind: ServiceKind::Tables, name: TABLES_NAME.to_owned(), create }
+        Self { kind: ServiceKind::Tables, name: TABLES_NAME.to_owned(), version: String::new(), create }
     }
 }
 
@@ -92,6 +115,8 @@ pub struct ServiceLimits {
     pub growth_bytes_min: u64,
     /// If a save fails or doesn't begin, the next one is requested this long after it.
     pub save_pause_ns: u64,
+    /// While events arrive, the nodes compare their states this often.
+    pub compare_every_ns: u64,
 }
 
 impl Default for ServiceLimits {
@@ -104,17 +129,27 @@ impl Default for ServiceLimits {
             parts_ahead: 16,
             growth_bytes_min: 64 << 20,
             save_pause_ns: 10 * NS_PER_S,
+            compare_every_ns: 600 * NS_PER_S,
         }
     }
 }
 
 /// Runs the closure of a save, usually on a new thread.
-pub type RunSave = fn(Box<dyn FnOnce() + Send>) -> io::Result<()>;
+pub type RunSave = Box<dyn Fn(Box<dyn FnOnce() + Send>) -> io::Result<()>>;
+
+/// What a runner needs besides the log.
+pub struct Surroundings {
+    pub markers: Markers,
+    pub snapshots: Arc<dyn SnapshotFiles>,
+    pub run_save: RunSave,
+}
 
 /// Why the state machine is dropped.
 enum End {
     /// The log begins at this entry, after the next one that is needed. A saved state has to replace the machine.
     Trimmed(LogIndex),
+    /// At this `compare` entry, a majority had another state.
+    Outvoted(LogIndex),
     /// The node stops.
     Interrupted,
     /// The text is for the operator.
@@ -133,6 +168,8 @@ struct Running {
     outputs: Cursor,
     /// The first event that is not applied.
     next_offset: Offset,
+    is_extended: bool,
+    replies: StoredReplies,
 }
 
 impl Running {
@@ -188,6 +225,12 @@ pub struct ServiceRunner {
     running: Option<Running>,
     /// The service has a defect, or the node stops. This runner creates no further state machine.
     is_stopped: bool,
+    has_defect: bool,
+    /// The comparison that has outvoted the last state machine, until the next one begins.
+    outvoted_at: Option<LogIndex>,
+    voting: Voting,
+    own: OwnSnapshots,
+    callers: Callers,
     kept: KeptOutputs,
     /// Queries that wait for their offset or their deadline.
     queries: VecDeque<Query>,
@@ -204,13 +247,18 @@ impl ServiceRunner {
         plan: ServicePlan,
         node: NodeId,
         limits: ServiceLimits,
-        RunnerRings { rings, feed }: RunnerRings,
-        markers: Markers,
-        run_save: RunSave,
+        RunnerRings { rings, feed, callers }: RunnerRings,
+        Surroundings { markers, snapshots, run_save }: Surroundings,
         control: Control,
     ) -> Self {
         let Markers { events: mut marker, saves: save_marker } = markers;
         let crash_offset = marker.count_ends();
+        let listed = match plan.kind {
+            ServiceKind::Program => OwnSnapshots::list(Arc::clone(&snapshots)).map(Some),
+            ServiceKind::Tables => Ok(None),
+        };
+        let unlisted =
+            listed.as_ref().err().map(|error| format!("cannot list this node's own snapshots: {error}"));
         let mut runner = Self {
             plan,
             node,
@@ -223,6 +271,11 @@ impl ServiceRunner {
             log_start: LogIndex::ZERO,
             running: None,
             is_stopped: false,
+            has_defect: false,
+            outvoted_at: None,
+            voting: Voting::default(),
+            own: listed.ok().flatten().unwrap_or_else(|| OwnSnapshots::without_files(snapshots)),
+            callers: Callers::new(callers),
             kept: KeptOutputs::default(),
             queries: VecDeque::new(),
             marker,
@@ -233,7 +286,10 @@ impl ServiceRunner {
         if let Some(offset) = crash_offset {
             runner.rings.progress.set_offset(offset.prev());
             runner.end(defect(runner.plan.kind, node, offset, "the process ended there three times"));
+        } else if let Some(text) = unlisted {
+            runner.end(End::Defect(format!("the service can't start on node {node}: {text}")));
         }
+        runner.rings.progress.set_oldest_file(runner.own.oldest());
         runner
     }
 
@@ -243,16 +299,23 @@ impl ServiceRunner {
     /// Only loading waits, because the program reads the state as a stream. It calls `wait` until the reader has answered.
     pub fn step(&mut self, now_ns: u64, wait: &mut dyn FnMut()) -> usize {
         self.now_ns = now_ns;
-        let mut work = self.take_assignment();
-        let applied = match self.running.take() {
+        let mut work = self.finish_vote() + self.take_assignment() + self.callers.receive();
+        let applied = self.follow_outvote().and_then(|()| match self.running.take() {
             Some(mut running) => self.advance(&mut running).inspect(|_| self.running = Some(running)),
             None => self.begin(wait),
-        };
+        });
         // The program has returned, so a later crash must not count against its last event.
         self.marker.clear();
         work += applied.unwrap_or_else(|end| self.end(end));
-        if self.running.is_none() {
-            self.feed.discard_new_entries();
+        match &self.running {
+            Some(running) => {
+                self.callers.answer(&running.replies, running.next_offset);
+                self.callers.send();
+            }
+            None => {
+                self.feed.discard_new_entries();
+                self.callers.redirect();
+            }
         }
 
         self.publish_progress();
@@ -270,7 +333,11 @@ impl ServiceRunner {
             }
             None => self.startable_assignment().is_some(),
         };
-        let is_stalled = waits_for_files || self.kept.has_unsent() || !self.events.is_empty();
+        let is_stalled = waits_for_files
+            || self.kept.has_unsent()
+            || !self.events.is_empty()
+            || self.callers.is_blocked()
+            || self.voting.is_open();
         let query_ns = self.queries.front().map(|query| query.deadline_ns);
         is_stalled.then_some(self.now_ns + RETRY_NS).into_iter().chain(query_ns).min()
     }
@@ -288,9 +355,17 @@ impl ServiceRunner {
                 // The service was deleted, and may have begun again.
                 self.drop_machine();
                 self.kept = KeptOutputs::default();
+                self.outvoted_at = None;
+                if self.assignment.is_some() {
+                    self.own.remove_if(|_| true);
+                }
             }
             self.assignment = assignment;
             self.kept.set_leading(assignment.and_then(|assignment| assignment.leading));
+        }
+        if work > 0 {
+            self.rings.progress.set_oldest_file(self.own.oldest());
+            self.prune_own_snapshots();
         }
         // With full tables, the leader needs the rows to accept the puts that don't enlarge them. The clone shares their memory.
         if work > 0
@@ -312,48 +387,6 @@ impl ServiceRunner {
         }
     }
 
-    /// The assignment, if the log has all that the service needs to begin.
-    fn startable_assignment(&self) -> Option<ServiceAssignment> {
-        let has_all = |assignment: &ServiceAssignment| {
-            assignment.saved.next_index >= assignment.log_start.max(self.log_start)
-        };
-        self.assignment.filter(|assignment| !self.is_stopped && has_all(assignment))
-    }
-
-    /// Creates the state machine, and loads the saved state.
-    fn begin(&mut self, wait: &mut dyn FnMut()) -> Result<usize, End> {
-        let Some(assignment) =
-            self.startable_assignment().filter(|assignment| self.feed.is_readable(assignment.valid_at))
-        else {
-            return Ok(0);
-        };
-        let ServiceAssignment { id, saved, next_offset, .. } = assignment;
-        self.rings.progress.set(Phase::Loading, saved.next_index, Offset::ZERO);
-        self.marker.set(next_offset);
-        let defect = |text: String| defect(self.plan.kind, self.node, next_offset, &text);
-        let mut machine = guard(|| (self.plan.create)()).map_err(defect)?;
-        let mut next_output = Sequence(1);
-        // Index zero means that there is no snapshot to load.
-        if saved.first_part > LogIndex::ZERO {
-            let mut state = StateReader::new(&mut self.feed, &assignment, &self.control, wait);
-            let loaded = guard(|| machine.load(&mut state)).flatten();
-            let first = state.finish()?;
-            loaded.map_err(|text| defect(format!("cannot load the saved state: {}", shorten(&text))))?;
-            next_output = first.next_output;
-            tracing::info!(
-                "the {} has loaded its state at offset {}",
-                self.plan.kind.noun(),
-                next_offset.prev()
-            );
-        }
-
-        self.kept.restart(next_output);
-        let entries = Cursor::new(Wanted::Events, saved.next_index);
-        let outputs = Cursor::new(Wanted::Outputs(id), saved.next_index);
-        self.running = Some(Running { machine, id, entries, unfinished: None, outputs, next_offset });
-        Ok(1)
-    }
-
     const fn is_paused(&self) -> bool {
         self.kept.bytes() >= self.limits.kept_bytes
     }
@@ -364,6 +397,9 @@ impl ServiceRunner {
         if self.is_paused() {
             return Ok(work + self.find_outputs(running)?);
         }
+        if self.callers.is_blocked() {
+            return Ok(work);
+        }
         if running.unfinished.is_none() {
             self.save_if_ordered(running);
         }
@@ -371,6 +407,8 @@ impl ServiceRunner {
         else {
             return Ok(work);
         };
+        // The batcher has sent the acknowledgements of this entry's calls before the entry.
+        self.callers.receive();
         if !self.apply_entry(running, &entry)? {
             running.unfinished = Some(entry);
         }
@@ -385,6 +423,10 @@ impl ServiceRunner {
                 tables.prefetch_rows(entry);
                 self.apply_events(running, entry, &events, entry.rows())?
             }
+            (Machine::Program(_), Err(_)) => {
+                self.apply_other_entry(running, entry);
+                true
+            }
             _ => true,
         };
         // An entry without events can jump, and queries wait for the offset after it.
@@ -392,6 +434,23 @@ impl ServiceRunner {
             running.next_offset = running.next_offset.max(entry.header().next_offset());
         }
         Ok(is_complete)
+    }
+
+    fn apply_other_entry(&mut self, running: &mut Running, entry: &Entry) {
+        let view = entry.view();
+        if let Some(comparison) = view.comparison().ok().filter(|comparison| comparison.id == running.id) {
+            running.is_extended = true;
+            self.compare(running, entry, &comparison);
+        } else if let Ok(id) = view.deleted_producer() {
+            running.replies.drop_producer(id);
+        } else if entry.header().kind == EntryKind::Configuration {
+            let erasure =
+                view.configuration().ok().and_then(|configuration| configuration.archive.newest_erasure());
+            erasure
+                .iter()
+                .filter(|erasure| erasure.since == entry.index())
+                .for_each(|it| running.replies.erase(it));
+        }
     }
 
     /// Applies the `wanted` events of an entry. Returns whether it has applied all of them.
@@ -409,7 +468,7 @@ impl ServiceRunner {
             if offset < running.next_offset {
                 continue;
             }
-            if self.is_paused() || self.control.is_stopped() {
+            if self.is_paused() || self.callers.is_blocked() || self.control.is_stopped() {
                 return Ok(false);
             }
             if last.is_none_or(|(slot, _)| slot != event.producer_slot) {
@@ -421,27 +480,44 @@ impl ServiceRunner {
             if producer.id == running.id && self.plan.kind == ServiceKind::Program {
                 self.kept.compare(offset, &event)?;
             } else {
-                self.marker.set(offset);
-                let input = Input {
-                    entry: entry.header(),
-                    offset,
-                    producer: producer.name,
-                    event,
-                    is_replayed: entry.header().index.0 < running.id.0,
-                };
-                let applied = guard(|| running.machine.apply(&input, self.kept.next_output()));
-                let AppliedOutputs { count, bytes } =
-                    applied.map_err(|text| defect(self.plan.kind, self.node, offset, &text))?;
-                if count > 0 {
-                    self.kept.add(count, bytes);
-                    self.kept.send(&mut self.rings.outputs);
-                }
+                self.apply_event(running, entry, offset, producer, event)?;
             }
             running.next_offset = offset.next();
             self.rings.progress.set_offset(offset);
         }
         self.kept.end_entry(running.next_offset)?;
         Ok(true)
+    }
+
+    #[inline]
+    fn apply_event(
+        &mut self,
+        running: &mut Running,
+        entry: &Entry,
+        offset: Offset,
+        producer: ProducerRef<'_>,
+        event: EventView<'_>,
+    ) -> Result<(), End> {
+        self.marker.set(offset);
+        let is_replayed = entry.header().index.0 < running.id.0;
+        let is_extended = running.is_extended;
+        let input =
+            Input { entry: entry.header(), offset, producer: producer.name, event, is_replayed, is_extended };
+        let applied = guard(|| running.machine.apply(&input, self.kept.next_output()));
+        let outputs = applied.map_err(|text| defect(self.plan.kind, self.node, offset, &text))?;
+        if outputs.count > 0 {
+            self.kept.add(&outputs.bytes);
+            self.kept.send(&mut self.rings.outputs);
+        }
+        if let Machine::Program(program) = &running.machine
+            && is_extended
+            && let Some(call) = Call::of(&event)
+        {
+            running.replies.add(producer.id, offset, &call, program.reply());
+            // The next replies could displace this one.
+            self.callers.answer(&running.replies, offset.next());
+        }
+        Ok(())
     }
 
     /// During a pause: compares the outputs in the next entry that has any.
@@ -466,7 +542,7 @@ impl ServiceRunner {
 
     fn save_if_ordered(&mut self, running: &Running) {
         let order = self.assignment.and_then(|assignment| assignment.save);
-        let Some(SaveOrder { request, first_index }) = order else { return };
+        let Some(SaveOrder { request, first_index }) = order.filter(|_| !running.is_extended) else { return };
         assert!(running.unfinished.is_none(), "a snapshot must not contain a part of an entry");
         let Running { id, next_offset, .. } = *running;
         let next_index = running.next_index();
@@ -479,9 +555,10 @@ impl ServiceRunner {
         let part = StatePart { id, save: 0, next_index, next_offset, next_output, position: 0, first_part };
         let (sender, pieces) = sync_channel(self.limits.parts_ahead);
         // The batcher is notified first, because `save` may hang. Then no other node must be asked to save.
-        let is_sent = self.rings.events.push(ServiceEvent::Saving(StartedSave { part, pieces })).is_ok();
+        let started = StartedSave { part, pieces, proof: Some(Proof::NotCompared) };
+        let is_sent = self.rings.events.push(ServiceEvent::Saving(started)).is_ok();
         assert!(is_sent, "the ring had a free slot");
-        self.saver.start(&running.machine, sender);
+        self.saver.start(&running.machine, Destinations { log: Some(sender), ..Destinations::default() });
     }
 
     /// Drops the state machine, and stops the service unless a snapshot can replace the machine. The outputs up to here stay valid, so a
@@ -496,10 +573,18 @@ impl ServiceRunner {
                 );
                 self.log_start = first;
             }
+            End::Outvoted(index) => {
+                self.kept = KeptOutputs::default();
+                self.kept.set_leading(self.assignment.and_then(|assignment| assignment.leading));
+                self.outvoted_at = Some(index);
+                self.prune_own_snapshots();
+                self.events.push(ServiceEvent::Outvoted);
+            }
             End::Interrupted => self.is_stopped = true,
             End::Defect(text) => {
                 tracing::error!("{text}");
                 self.is_stopped = true;
+                self.has_defect = true;
                 self.events.push(ServiceEvent::Stopped(text));
             }
         }
@@ -522,12 +607,16 @@ impl ServiceRunner {
                         self.rings.wake_batcher.notify();
                     }
                 }
+                progress.set_reply_bytes(running.replies.bytes());
                 progress.set_next_output(self.kept.next_output());
                 progress.set(phase, running.next_index(), running.next_offset.prev());
             }
             // The last published progress shows where the service has stopped.
             None if self.is_stopped => {}
-            None => progress.set(Phase::Idle, LogIndex::ZERO, Offset::ZERO),
+            None => match self.outvoted_at {
+                Some(index) => progress.set(Phase::Outvoted, index, Offset::ZERO),
+                None => progress.set(Phase::Idle, LogIndex::ZERO, Offset::ZERO),
+            },
         }
     }
 

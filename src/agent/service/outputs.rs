@@ -13,14 +13,22 @@ use super::End;
 use super::rings::ServiceOutputs;
 use crate::agent::rings::ring::RingSender;
 use crate::base::ids::{Offset, Sequence, Term};
-use crate::entry::{EventView, next_checked};
+use crate::base::limits::{EVENT_BYTES_MAX, WRITES_MAX};
+use crate::entry::{EventView, checked_events, next_checked};
 
 /// Approximate memory that the outputs of an event need besides their bytes.
 const OVERHEAD_BYTES: usize = 64;
 
+/// Whether the log has the output that a service has computed.
+pub fn is_same_output(stored: &EventView<'_>, own: &EventView<'_>) -> bool {
+    // The comparison omits `producer_slot` and the encoded bytes that contain it, because the batch decides that slot.
+    *stored == EventView { producer_slot: stored.producer_slot, encoded: stored.encoded, ..*own }
+        || (stored.is_blank_letter() && stored.topic == own.topic)
+}
+
 #[derive(Default)]
 pub(super) struct KeptOutputs {
-    /// One item for each event with outputs, the oldest first.
+    /// Each item is written as a part of one entry. The oldest is first.
     kept: VecDeque<ServiceOutputs>,
     bytes: usize,
     /// Bytes of the oldest item that were found in the log.
@@ -45,9 +53,24 @@ impl KeptOutputs {
         self.bytes
     }
 
-    pub(super) fn add(&mut self, count: u16, bytes: Vec<u8>) {
+    /// Adds the outputs of one event. If an entry can't hold them, they are cut into pieces, at the same places on every node.
+    pub(super) fn add(&mut self, bytes: &[u8]) {
+        let mut count = 0;
+        let mut piece = 0..0;
+        for output in checked_events(bytes) {
+            if count == WRITES_MAX || piece.len() + output.encoded.len() > EVENT_BYTES_MAX {
+                self.add_piece(std::mem::take(&mut count) as u16, &bytes[piece.clone()]);
+                piece.start = piece.end;
+            }
+            count += 1;
+            piece.end += output.encoded.len();
+        }
+        self.add_piece(count as u16, &bytes[piece]);
+    }
+
+    fn add_piece(&mut self, count: u16, bytes: &[u8]) {
         debug_assert!(
-            next_checked(&bytes).is_none_or(|(first, _)| first.sequence == self.next_output),
+            next_checked(bytes).is_some_and(|(first, _)| first.sequence == self.next_output),
             "output n must have the sequence n"
         );
         let outputs = ServiceOutputs { first: self.next_output, count, bytes: bytes.into() };
@@ -88,12 +111,7 @@ impl KeptOutputs {
         if stored.sequence < own.map_or(self.next_output, |(own, _)| own.sequence) {
             return Ok(());
         }
-        // The comparison omits `producer_slot` and the encoded bytes that contain it, because the batch decides that slot.
-        let is_same = |own: &EventView<'_>| {
-            *stored == EventView { producer_slot: stored.producer_slot, encoded: stored.encoded, ..*own }
-                || (stored.is_blank_letter() && stored.topic == own.topic)
-        };
-        let Some((own, rest)) = own.filter(|(own, _)| is_same(own)) else {
+        let Some((own, rest)) = own.filter(|(own, _)| is_same_output(stored, own)) else {
             return Err(self.report_difference(stored.sequence, offset));
         };
         self.compared_bytes += own.encoded.len();
@@ -105,7 +123,7 @@ impl KeptOutputs {
         Ok(())
     }
 
-    /// Call this after the outputs of an entry were compared. Those of one event are in one entry, so none of them may be left.
+    /// Call this after the outputs of an entry were compared. A piece is in one entry, so none of its outputs may be left.
     pub(super) fn end_entry(&mut self, next_offset: Offset) -> Result<(), End> {
         let oldest = self.kept.front().filter(|_| self.compared_bytes > 0);
         let Some((left, _)) = oldest.and_then(|oldest| next_checked(&oldest.bytes[self.compared_bytes..]))

@@ -1,5 +1,6 @@
-//! The messages and rings between a service, the batcher and the reader. The batcher sends assignments, committed entries and queries. The
-//! service returns outputs, answers and snapshots, and asks the reader for entries from the files. The tables use the same types.
+//! The messages and rings between a service and the agents. The batcher sends assignments, committed entries and queries. The
+//! service returns outputs, answers and snapshots, and asks the reader for entries from the files. Replies go to the dispatcher. The tables
+//! use the same types.
 //!
 //! A service can hang inside the program's code, and would then answer no request for its status. So it publishes its [`Progress`]
 //! in atomics, which the batcher reads at any time.
@@ -9,12 +10,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 
 use super::question::{Answer, Question};
+use crate::agent::rings::commands::ConnectionId;
 use crate::agent::rings::control::CommitTail;
 use crate::agent::rings::ring::{RingReceiver, RingSender, WakeHandle, ring};
 use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
-use crate::entry::{ClockTimes, DueClock, Entry, StatePart};
+use crate::entry::{ClockTimes, DueClock, Entry, EntryKind, Proof, StatePart};
 use crate::log::ReadError;
 use crate::metrics::Counter;
+use crate::protocol::client::AckRun;
+use crate::protocol::peer::Vote;
 use crate::stream::SavedState;
 use crate::tables::{Tables, TotalSize};
 
@@ -26,6 +30,7 @@ pub const QUERIES_MAX: usize = 1024;
 pub struct ServiceAssignment {
     pub id: ProducerId,
     pub saved: SavedState,
+    pub proof: Proof,
     /// The first event that this state doesn't contain.
     pub next_offset: Offset,
     /// All parts of the snapshot `saved` are in the log at or before this index.
@@ -34,11 +39,42 @@ pub struct ServiceAssignment {
     /// This node leads in this term, and writes the outputs from this one on.
     pub leading: Option<(Term, Sequence)>,
     pub save: Option<SaveOrder>,
+    /// Nobody waits for the votes of comparisons up to this entry.
+    pub compares_after: LogIndex,
+    pub outvote: Option<Outvote>,
     /// This leader's tables are full, and have applied this event. They reply with [`ServiceEvent::Rows`].
     pub full_at: Option<Offset>,
 }
 
-/// Asks the service for a snapshot.
+/// At a comparison, a majority had another state than this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Outvote {
+    /// The `compare` entry.
+    pub index: LogIndex,
+    pub is_by_bytes: bool,
+}
+
+/// Batcher to service: calls that are committed.
+pub struct AckedCalls {
+    pub connection: ConnectionId,
+    pub run: AckRun,
+    /// If the run has no offsets: its calls are not after this event.
+    pub last_offset: Offset,
+}
+
+/// Service to dispatcher.
+pub enum ForCaller {
+    Replies {
+        connection: ConnectionId,
+        run: AckRun,
+        /// As in the message `replies`.
+        replies: Vec<u8>,
+    },
+    /// The service can't reply to this number of calls, so the caller must repeat them.
+    Redirect { connection: ConnectionId, count: u32 },
+}
+
+/// Asks the service for a snapshot that is not compared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SaveOrder {
     /// The number of the request. Each number starts at most one snapshot.
@@ -69,7 +105,7 @@ impl Claim {
     }
 }
 
-/// The outputs of one event. They stay in one entry.
+/// The outputs of one event, or a piece of them. They stay in one entry.
 #[derive(Clone)]
 pub struct ServiceOutputs {
     pub first: Sequence,
@@ -95,6 +131,8 @@ pub struct StartedSave {
     /// The header fields that all parts of this snapshot have in common.
     pub part: StatePart,
     pub pieces: Receiver<SavePiece>,
+    /// `None`: a comparison decides whether the snapshot becomes valid.
+    pub proof: Option<Proof>,
 }
 
 /// Service to batcher.
@@ -105,6 +143,17 @@ pub enum ServiceEvent {
         answer: Option<Answer>,
     },
     Saving(StartedSave),
+    /// The program is about to copy its state for a comparison.
+    Copying,
+    /// That copy is written. The text is for the operator.
+    Copied {
+        problem: Option<String>,
+    },
+    Voted(Vote),
+    /// The service has saved one state as different bytes, or as other bytes than the majority.
+    UnstableBytes,
+    /// The service has dropped its state, as the assignment has asked.
+    Outvoted,
     /// The rows of full tables. The leader accepts puts that make none of them larger.
     Rows(Box<Tables>),
     /// The service has stopped for good. The text is for the operator.
@@ -119,6 +168,8 @@ pub enum Phase {
     Loading,
     Running,
     Paused,
+    /// It has dropped its state, and waits for the majority's snapshot.
+    Outvoted,
 }
 
 /// The values of a [`Progress`] that say where the service is.
@@ -139,6 +190,9 @@ pub struct Progress {
     offset: AtomicU64,
     next_output: AtomicU64,
     taken_bytes: AtomicU64,
+    reply_bytes: AtomicU64,
+    /// Zero: the node has no own snapshot.
+    oldest_file: AtomicU64,
     table_rows: AtomicU64,
     table_bytes: AtomicU64,
     due_rows: AtomicU64,
@@ -164,6 +218,24 @@ impl Progress {
     /// The first output that the service has not computed.
     pub fn next_output(&self) -> Sequence {
         Sequence(self.next_output.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_reply_bytes(&self, bytes: usize) {
+        self.reply_bytes.store(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// The size of the stored replies.
+    pub fn reply_bytes(&self) -> u64 {
+        self.reply_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_oldest_file(&self, next_index: Option<LogIndex>) {
+        self.oldest_file.store(next_index.unwrap_or_default().0, Ordering::Relaxed);
+    }
+
+    /// Whether this node may have an own snapshot that lacks this entry.
+    pub fn has_file_before(&self, index: LogIndex) -> bool {
+        (1..=index.0).contains(&self.oldest_file.load(Ordering::Relaxed))
     }
 
     pub(super) fn set_size(&self, TotalSize { rows, bytes }: TotalSize) {
@@ -209,7 +281,7 @@ impl Progress {
     }
 
     pub fn get(&self) -> ProgressView {
-        let phases = [Phase::Idle, Phase::Loading, Phase::Running, Phase::Paused];
+        let phases = [Phase::Idle, Phase::Loading, Phase::Running, Phase::Paused, Phase::Outvoted];
         let phase = phases[self.phase.load(Ordering::Acquire) as usize];
         let next_index = LogIndex(self.next_index.load(Ordering::Acquire));
         ProgressView { phase, next_index, offset: Offset(self.offset.load(Ordering::Relaxed)) }
@@ -224,10 +296,25 @@ impl Progress {
 /// Which entries a read returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wanted {
-    Events,
+    /// The entries that change a state or its stored replies.
+    Inputs,
     /// The entries with events of this producer.
     Outputs(ProducerId),
     StateParts,
+    All,
+}
+
+impl Wanted {
+    pub const fn includes(self, kind: EntryKind) -> bool {
+        use EntryKind::{Compare, Configuration, DeleteProducer, Events, ServiceState};
+        matches!(
+            (self, kind),
+            (Self::Inputs, Events | Compare | Configuration | DeleteProducer)
+                | (Self::Outputs(_), Events)
+                | (Self::StateParts, ServiceState)
+                | (Self::All, _)
+        )
+    }
 }
 
 /// Service to reader.
@@ -261,10 +348,33 @@ pub struct BatcherServiceRings {
     pub wake: WakeHandle,
     pub assignments: RingSender<Option<ServiceAssignment>>,
     pub queries: RingSender<Query>,
+    /// The batcher's `Context` takes this end.
+    pub acked: Option<RingSender<AckedCalls>>,
     /// Each item has the term for which its outputs were sent.
     pub outputs: RingReceiver<(Term, ServiceOutputs)>,
     pub events: RingReceiver<ServiceEvent>,
     pub progress: Arc<Progress>,
+}
+
+/// What the batcher gets of a service on its node.
+pub struct LocalParts {
+    pub name: String,
+    pub version: String,
+    pub rings: BatcherServiceRings,
+}
+
+/// The dispatcher's ends.
+pub struct DispatcherServiceRings {
+    pub replies: RingReceiver<ForCaller>,
+    /// The bytes of all replies that the dispatcher has taken.
+    pub taken_bytes: Arc<AtomicU64>,
+}
+
+/// The service's ends for calls.
+pub struct CallerRings {
+    pub(super) acked: RingReceiver<AckedCalls>,
+    pub(super) replies: RingSender<ForCaller>,
+    pub(super) taken_bytes: Arc<AtomicU64>,
 }
 
 /// The reader's ends.
@@ -273,7 +383,7 @@ pub struct ReaderServiceRings {
     pub replies: RingSender<ReadReply>,
 }
 
-/// The service's ends, except those for entries.
+/// The service's ends, except those for entries and calls.
 pub struct ServiceRings {
     pub(super) assignments: RingReceiver<Option<ServiceAssignment>>,
     pub(super) queries: RingReceiver<Query>,
@@ -296,23 +406,36 @@ pub struct FeedRings {
 pub struct RunnerRings {
     pub(super) rings: ServiceRings,
     pub(super) feed: FeedRings,
+    pub(super) callers: CallerRings,
 }
 
-/// The ends for each of the three threads.
+/// The ends for each thread.
 pub struct AllServiceRings {
     pub of_batcher: BatcherServiceRings,
     pub of_reader: ReaderServiceRings,
+    pub of_dispatcher: DispatcherServiceRings,
     pub of_runner: RunnerRings,
 }
 
-/// Makes the rings of a service. The handles wake the threads of the batcher, the reader and the service.
-pub fn service_rings(
-    batcher: WakeHandle,
-    reader: WakeHandle,
-    service: WakeHandle,
-    commit_tail: CommitTail,
-) -> AllServiceRings {
+/// Wakes the agents that a service sends to.
+pub struct AgentWakes {
+    pub batcher: WakeHandle,
+    pub reader: WakeHandle,
+    pub dispatcher: WakeHandle,
+}
+
+/// Makes the rings of a service. The handle `service` wakes its thread.
+pub fn service_rings(agents: AgentWakes, service: WakeHandle, commit_tail: CommitTail) -> AllServiceRings {
+    let AgentWakes { batcher, reader, dispatcher } = agents;
     let progress = Arc::new(Progress::default());
+    // Until the service has listed its files, any erasure may have a copy there.
+    progress.set_oldest_file(Some(LogIndex(1)));
+    let (acked_out, acked) = ring(8192, service.clone(), Counter::detached());
+    let (for_callers, from_service) = ring(4096, dispatcher, Counter::detached());
+    let taken_bytes = Arc::<AtomicU64>::default();
+    let of_dispatcher =
+        DispatcherServiceRings { replies: from_service, taken_bytes: Arc::clone(&taken_bytes) };
+    let callers = CallerRings { acked, replies: for_callers, taken_bytes };
     let (entries_out, entries) = ring(4096, WakeHandle::none(), Counter::detached());
     let (assignments_out, assignments) = ring(16, service.clone(), Counter::detached());
     let (queries_out, queries) = ring(QUERIES_MAX, service.clone(), Counter::detached());
@@ -325,6 +448,7 @@ pub fn service_rings(
         wake: service,
         assignments: assignments_out,
         queries: queries_out,
+        acked: Some(acked_out),
         outputs: outputs_in,
         events: events_in,
         progress: Arc::clone(&progress),
@@ -332,5 +456,10 @@ pub fn service_rings(
     let feed = FeedRings { entries, requests, replies, commit_tail, progress: Arc::clone(&progress) };
     let own = ServiceRings { assignments, queries, outputs, events, wake_batcher: batcher, progress };
     let of_reader = ReaderServiceRings { requests: requests_in, replies: replies_out };
-    AllServiceRings { of_batcher, of_reader, of_runner: RunnerRings { rings: own, feed } }
+    AllServiceRings {
+        of_batcher,
+        of_reader,
+        of_dispatcher,
+        of_runner: RunnerRings { rings: own, feed, callers },
+    }
 }

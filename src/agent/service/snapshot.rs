@@ -5,21 +5,22 @@
 //! parts.
 //!
 //! [`Saver`] starts that thread. It sets a marker in a file during each snapshot, to detect snapshots that crash the process. Only the
-//! batcher puts the parts into the log.
+//! batcher puts the parts into the log. For a comparison, the same bytes also go into a checksum, and into the node's own file.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
-use std::sync::mpsc::SyncSender;
+use std::sync::mpsc::{Sender, SyncSender};
 
 use parking_lot::Mutex;
 
 use super::feed::{Cursor, Feed};
+use super::own_snapshots::{Checksum, NewFile, OwnSnapshotHeader, SnapshotFiles};
 use super::rings::{SavePiece, ServiceAssignment, Wanted};
-use super::{End, Machine, Marker, RunSave, ServiceLimits, guard, shorten};
+use super::{End, Machine, Marker, RunSave, ServiceLimits, WriteState, guard, shorten};
 use crate::agent::rings::control::Control;
 use crate::agent::rings::ring::WakeHandle;
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, StatePart};
+use crate::entry::{Entry, STATE_PART_BYTES_MAX, StatePart};
 
 /// The part of a snapshot that the program is reading.
 struct CurrentPart {
@@ -123,6 +124,28 @@ impl Read for StateReader<'_> {
     }
 }
 
+/// Where the copy of a state goes.
+#[derive(Default)]
+pub(super) struct Destinations {
+    pub log: Option<SyncSender<SavePiece>>,
+    pub file: Option<(Arc<dyn SnapshotFiles>, OwnSnapshotHeader)>,
+    /// The encoded replies, which precede the program's bytes in both.
+    pub replies: Vec<u8>,
+    /// Gets the checksum of the program's bytes.
+    pub result: Option<Sender<Copied>>,
+}
+
+pub(super) struct Copied {
+    pub checksum: Result<u64, String>,
+    pub file: io::Result<()>,
+}
+
+impl Copied {
+    pub(super) const fn failed(text: String) -> Self {
+        Self { checksum: Err(text), file: Ok(()) }
+    }
+}
+
 /// Starts the closures that write states.
 pub(super) struct Saver {
     run: RunSave,
@@ -166,18 +189,21 @@ impl Saver {
     }
 
     /// Copies the state and starts writing it, or sends the error. A snapshot changes no state, so the service continues either way.
-    pub(super) fn start(&self, machine: &Machine, sender: SyncSender<SavePiece>) {
+    pub(super) fn start(&self, machine: &Machine, destinations: Destinations) {
+        let log = destinations.log.clone();
+        let result = destinations.result.clone();
         // Closures that hang must not fill the memory with copies.
         let started = match self.is_writing() {
-            false => self.try_start(machine, sender.clone()).inspect_err(|_| self.marker.lock().clear()),
+            false => self.try_start(machine, destinations).inspect_err(|_| self.marker.lock().clear()),
             true => Err("the closure of an earlier save still runs".to_owned()),
         };
         if let Err(text) = started {
-            let _ = sender.try_send(SavePiece::End(Err(text)));
+            let _ = log.map(|log| log.try_send(SavePiece::End(Err(text.clone()))));
+            let _ = result.map(|result| result.send(Copied::failed(text)));
         }
     }
 
-    fn try_start(&self, machine: &Machine, sender: SyncSender<SavePiece>) -> Result<(), String> {
+    fn try_start(&self, machine: &Machine, destinations: Destinations) -> Result<(), String> {
         if self.has_crashed_often {
             return Err("the process ended three times during a save".to_owned());
         }
@@ -186,14 +212,67 @@ impl Saver {
         let write = guard(|| machine.save())?;
         let wake = self.wake_batcher.clone();
         let part_bytes = self.limits.part_bytes;
-        let mut state = StateWriter { sender, wake, part: Vec::new(), part_bytes };
+        let Destinations { log, file, replies, result } = destinations;
+        let log = log.map(|sender| StateWriter { sender, wake, part: Vec::new(), part_bytes });
         let marker = Arc::clone(&self.marker);
         let started = (self.run)(Box::new(move || {
-            let written = guard(|| write(&mut state).map_err(|error| shorten(&error.to_string())));
+            let file = file.map(|(files, header)| NewFile::create(files, header));
+            let mut copy = StateCopy { log, file, checksum: result.is_some().then(Checksum::default) };
+            let written = copy.write_state(&replies, write);
             marker.lock().reset();
-            state.finish(written.flatten());
+            // The next comparison can follow as soon as this one has its result.
+            drop(marker);
+            let copied = copy.finish(written);
+            let _ = result.map(|result| result.send(copied));
         }));
         started.map_err(|error| format!("cannot start a thread: {error}"))
+    }
+}
+
+/// Passes a state to all of its destinations.
+struct StateCopy {
+    log: Option<StateWriter>,
+    file: Option<NewFile>,
+    checksum: Option<Checksum>,
+}
+
+impl StateCopy {
+    fn write_state(&mut self, replies: &[u8], write: WriteState) -> Result<(), String> {
+        let written = guard(|| {
+            self.store(replies)?;
+            let mut buffered = BufWriter::with_capacity(STATE_PART_BYTES_MAX, self);
+            write(&mut buffered)?;
+            buffered.flush()
+        });
+        written?.map_err(|error| shorten(&error.to_string()))
+    }
+
+    fn store(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.iter_mut().for_each(|file| file.add(bytes));
+        let sent = self.log.as_mut().map_or(Ok(()), |log| log.write_all(bytes));
+        if sent.is_err() && self.checksum.is_some() {
+            // The batcher has given up the snapshot, but the comparison still needs this node's vote.
+            self.log = None;
+            return Ok(());
+        }
+        sent
+    }
+
+    fn finish(self, written: Result<(), String>) -> Copied {
+        self.log.into_iter().for_each(|log| log.finish(written.clone()));
+        let file = self.file.map_or(Ok(()), |file| file.finish(written.is_ok()));
+        Copied { checksum: written.map(|()| self.checksum.unwrap_or_default().value()), file }
+    }
+}
+
+impl Write for StateCopy {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.checksum.iter_mut().try_for_each(|checksum| checksum.write_all(bytes))?;
+        self.store(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -187,6 +187,7 @@ impl Advances {
         self.last = progress;
         let before = outputs.as_ref().map_or(progress, Outputs::before);
         let (output_count, outputs) = outputs.map_or((0, Vec::new()), Outputs::into_encoded);
+        let output_count = u16::try_from(output_count).expect("a consumer's outputs fit into an entry");
         let next_sequence = self.next_sequence;
         self.next_sequence = next_sequence.plus(u64::from(output_count));
         load.done += done;

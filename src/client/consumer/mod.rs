@@ -46,6 +46,8 @@ use std::time::Duration;
 
 use self::background::Handle;
 pub use self::batch::Batch;
+#[cfg(feature = "node")]
+pub(crate) use self::outputs::ERROR_BYTES_MAX;
 pub use self::outputs::Outputs;
 use self::readers::Readers;
 pub use self::run::Reject;

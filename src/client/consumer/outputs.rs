@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::partitions::Progress;
 use crate::base::ids::{Offset, Sequence};
-use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX, WRITES_MAX};
+#[cfg(feature = "node")]
+use crate::base::limits::{BATCH_EVENTS_MAX, SERVICE_OUTPUTS_BYTES_MAX};
+use crate::base::limits::{EVENT_BYTES_MAX, REPLY_BYTES_MAX, WRITES_MAX};
 use crate::base::text::shown;
 use crate::client::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
 use crate::client::error::Error;
@@ -19,21 +21,45 @@ use crate::client::system::System;
 use crate::client::table::{StateOfEvent, check_key, send_change};
 use crate::entry::{
     DEAD_LETTER_SUFFIX, EventParts, EventView, INCOMPLETE_LETTER, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
-    LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, checked_events, encode_event,
-    next_checked,
+    LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, REPLY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange,
+    checked_events, encode_event, next_checked,
 };
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
 const POSITION: &str = "tercet.position";
 /// Most bytes of a dead letter's error.
-const ERROR_BYTES_MAX: usize = 1024;
+pub(crate) const ERROR_BYTES_MAX: usize = 1024;
+
+/// The limit of the outputs for one event.
+#[derive(Clone, Copy, Debug)]
+struct Limit {
+    count: usize,
+    bytes: usize,
+    text: &'static str,
+}
+
+impl Limit {
+    /// No other program could compute the rest, so all outputs must fit into one entry.
+    const OF_CONSUMER: Self = Self {
+        count: WRITES_MAX,
+        bytes: EVENT_BYTES_MAX,
+        text: "1024 events or 1 MiB (each put, delete, timer and cancel counts as an event)",
+    };
+    #[cfg(feature = "node")]
+    const OF_SERVICE: Self = Self { count: usize::MAX, bytes: SERVICE_OUTPUTS_BYTES_MAX, text: "64 MiB" };
+    /// Events from before cluster version 10 must keep their results.
+    #[cfg(feature = "node")]
+    const OF_OLD_EVENTS: Self =
+        Self { count: BATCH_EVENTS_MAX, bytes: EVENT_BYTES_MAX, text: "64 events or 1 MiB" };
+}
 
 /// The events that a program publishes for one event. See [`Consumer::run`](crate::Consumer::run),
 /// [`begin`](crate::Consumer::begin), and `Service::apply`.
 ///
-/// The cluster writes them together with the consumer's position, or not at all. Those of a service stay together too.
+/// The cluster writes a consumer's outputs together with its position, or not at all. One event has at most 1,024, with 1 MiB together.
+/// Each put, delete, timer and cancel is an output too.
 ///
-/// One event has at most 64 outputs, with 1 MiB together. Each put, delete, timer and cancel is an output too.
+/// A service can have 64 MiB of outputs for one event. Other events can come between them only if they exceed a consumer's limits.
 #[derive(Debug)]
 pub struct Outputs {
     /// The name of the consumer or the service.
@@ -53,7 +79,11 @@ pub struct Outputs {
     system: Option<Arc<dyn System>>,
     /// The encoded outputs.
     bytes: Vec<u8>,
-    count: u16,
+    count: u32,
+    limit: Limit,
+    /// A service's reply to a call.
+    reply: Vec<u8>,
+    has_reply: bool,
     /// Where the last output starts in `bytes`.
     last_at: usize,
     /// The first error of a call. It makes the attempt fail at its commit.
@@ -94,9 +124,15 @@ impl Outputs {
     }
 
     #[cfg(feature = "node")]
-    pub(crate) fn of_service(writer: &Arc<str>, event: &StoredEvent<'_>, first_sequence: Sequence) -> Self {
+    pub(crate) fn of_service(
+        writer: &Arc<str>,
+        event: &StoredEvent<'_>,
+        first_sequence: Sequence,
+        is_extended: bool,
+    ) -> Self {
         Self {
             written_unix_ns: Some(event.written_unix_ns),
+            limit: if is_extended { Limit::OF_SERVICE } else { Limit::OF_OLD_EVENTS },
             ..Self::empty(Arc::clone(writer), Offset(event.offset), first_sequence)
         }
     }
@@ -113,6 +149,9 @@ impl Outputs {
             system: None,
             bytes: Vec::new(),
             count: 0,
+            limit: Limit::OF_CONSUMER,
+            reply: Vec::new(),
+            has_reply: false,
             last_at: 0,
             error: None,
             is_takeover: false,
@@ -143,11 +182,39 @@ impl Outputs {
     /// Adds an event. It has at most 63 attributes.
     ///
     /// # Errors
-    /// The event is too large, its topic is not allowed, or all outputs together exceed 64 events or 1 MiB. The attempt has then
+    /// The event is too large, its topic is not allowed, or all outputs together exceed their limit. The attempt has then
     /// failed, whatever the program does next.
     pub fn send(&mut self, event: Event<'_>) -> Result<(), Error> {
         let added = self.add(event, false);
         self.note_error(added)
+    }
+
+    /// In a service: sets the reply that the event's caller gets, up to 1 MiB. Without this call, the reply is empty. If the event is no
+    /// call, nobody gets the reply.
+    ///
+    /// # Errors
+    /// The reply is too large, the event has one already, or this is a consumer. The event has then failed.
+    pub fn reply(&mut self, body: impl AsRef<[u8]>) -> Result<(), Error> {
+        let body = body.as_ref();
+        let problem = match body.len() {
+            _ if self.position.is_some() => "only a service can reply; a consumer sends an event".to_owned(),
+            _ if self.has_reply => "the event has a reply already; call `reply` once".to_owned(),
+            bytes if bytes > REPLY_BYTES_MAX => {
+                format!("the reply has {bytes} bytes, the limit is {REPLY_BYTES_MAX}")
+            }
+            _ => {
+                self.has_reply = true;
+                self.reply.extend_from_slice(body);
+                return Ok(());
+            }
+        };
+        self.note_error(Err(Error::BadName(problem)))
+    }
+
+    /// Lends the memory for the reply, and takes it back with the reply.
+    #[cfg(feature = "node")]
+    pub(crate) const fn swap_reply(&mut self, reply: &mut Vec<u8>) {
+        std::mem::swap(&mut self.reply, reply);
     }
 
     /// Adds an event that readers get when it is [due](Due). Its timer is set together with the other outputs. The time is no clock of
@@ -257,10 +324,8 @@ impl Outputs {
     }
 
     fn add(&mut self, event: Event<'_>, has_time: bool) -> Result<(), Error> {
-        let exceeded = Error::TooManyOutputs { offset: self.event.0, is_of_service: self.position.is_none() };
-        // A service that could publish more would replay its old events differently.
-        let count_max = if self.position.is_none() { BATCH_EVENTS_MAX } else { WRITES_MAX };
-        if usize::from(self.count) == count_max {
+        let exceeded = Error::TooManyOutputs { offset: self.event.0, limit: self.limit.text };
+        if self.count as usize == self.limit.count {
             return Err(exceeded);
         }
 
@@ -295,14 +360,16 @@ impl Outputs {
         let time = event.timestamp_unix_ns.or_else(|| Some(self.default_timestamp_unix_ns()));
         let event = Event { timestamp_unix_ns: time, ..event };
         let position = self.position.as_ref().map(|position| (POSITION, position.as_bytes()));
-        let given = event.attributes.iter().copied().filter(|(name, _)| *name != POSITION);
+        // The copy of a call is no call, because nobody waits for its reply.
+        let given =
+            event.attributes.iter().copied().filter(|(name, _)| ![POSITION, REPLY_ATTRIBUTE].contains(name));
         let attributes: Vec<_> = position.into_iter().chain(given).collect();
         let sequence = self.first_sequence.plus(u64::from(self.count));
         self.last_at = self.bytes.len();
         let parts = EventParts { attributes: &attributes, ..event.to_parts(sequence) };
         encode_event(&mut self.bytes, &parts)?;
         self.count += 1;
-        if self.bytes.len() > EVENT_BYTES_MAX { Err(exceeded) } else { Ok(()) }
+        if self.bytes.len() > self.limit.bytes { Err(exceeded) } else { Ok(()) }
     }
 
     /// Removes the position from the last output, because another one follows.
@@ -400,7 +467,7 @@ impl Outputs {
     }
 
     /// The number of outputs, and the encoded events.
-    pub(crate) fn into_encoded(self) -> (u16, Vec<u8>) {
+    pub(crate) fn into_encoded(self) -> (u32, Vec<u8>) {
         (self.count, self.bytes)
     }
 }

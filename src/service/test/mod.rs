@@ -98,7 +98,7 @@ impl<S: Service> ServiceTest<S> {
             panic!("{error}");
         }
         let name = Arc::<str>::from(name);
-        let create = || Adapter { name: Arc::clone(&name), service: create() };
+        let create = || Adapter::new(Arc::clone(&name), create());
         let mut first =
             Self { adapter: create(), log: Log::default(), next_output: Sequence(1), steps: Vec::new() };
         let result = test(&mut first);

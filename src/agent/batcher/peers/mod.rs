@@ -25,7 +25,7 @@ use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::metrics::Counters;
 use crate::protocol::archive::ArchiveReport;
-use crate::protocol::peer::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport};
+use crate::protocol::peer::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport, VoteReport};
 
 /// The retention settings that a peer has sent last.
 #[derive(Clone, Copy, Debug)]
@@ -83,6 +83,7 @@ pub struct Peer {
     pub archive: Option<PeerArchive>,
     /// The index is the [`ServiceKind`].
     pub services: [Option<PeerService>; 2],
+    pub vote: Option<VoteReport>,
     pub ack_clock: AckClock,
     /// The sender was told to close the stream.
     pub is_closing: bool,
@@ -116,6 +117,7 @@ impl Peer {
             standby: None,
             archive: None,
             services: [None, None],
+            vote: None,
             ack_clock: AckClock::default(),
             is_closing: false,
             is_down: false,
@@ -280,6 +282,7 @@ impl Peers {
                 peer.services[ServiceKind::Tables as usize] =
                     Some(PeerService { report, received_ns: now_ns })
             }
+            Report::Vote(report) => peer.vote = Some(*report),
             Report::DiskSpace(space) => peer.disk_space = Some(space),
             Report::Standby(report) => peer.standby = Some(report),
             Report::Archive(report) => {

@@ -11,7 +11,7 @@
 use super::positions::Skip;
 use super::{Publishing, WaitingRequest, ack_run, refuse_events, release};
 use crate::agent::batcher::context::Context;
-use crate::agent::rings::commands::{BatcherReply, PublishFrame};
+use crate::agent::rings::commands::PublishFrame;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::units::duration_text;
@@ -123,7 +123,7 @@ impl<C: Clock> Publishing<C> {
             index if index > applied.index => {
                 self.waiters.add(index, connection, WaitingRequest::Publish(run))
             }
-            _ => cx.reply(BatcherReply::Ack { connection, run }),
+            _ => cx.acknowledge(connection, run),
         }
         true
     }

@@ -352,7 +352,7 @@ impl<C: Clock> Publishing<C> {
             Admit::UnknownProducer => return Err(PublishErrorCode::UnknownProducer),
         };
         cx.counters.duplicates.increment();
-        cx.reply(BatcherReply::Ack { connection, run });
+        cx.acknowledge(connection, run);
         Ok(end)
     }
 
@@ -625,6 +625,8 @@ fn refuse_events(
         PublishErrorCode::EventTooLarge { .. }
         | PublishErrorCode::Malformed
         | PublishErrorCode::BadTime
+        | PublishErrorCode::NoService
+        | PublishErrorCode::ServiceNotReady
         | PublishErrorCode::NeedsUpgrade => &counters.refused_event,
         PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => &counters.refused_rows,
         PublishErrorCode::IdsFull => &counters.refused_ids,

@@ -13,10 +13,11 @@ use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::service::ServiceOutputs;
 use crate::base::clock::Clock;
-use crate::base::ids::ProducerId;
+use crate::base::ids::{LogIndex, ProducerId};
 use crate::base::service::ServiceKind;
 use crate::entry::{
-    LogStart, OpenProducer, StatePart, checked_events, encode_open_producer, encode_state_part, validate_name,
+    Comparison, LogStart, OpenProducer, StatePart, checked_events, encode_comparison, encode_open_producer,
+    encode_state_part, validate_name,
 };
 
 impl<C: Clock> Publishing<C> {
@@ -29,6 +30,17 @@ impl<C: Clock> Publishing<C> {
                 encode_open_producer(context, open).expect("the name is valid")
             });
         }
+    }
+
+    /// Check [`Self::can_append`] first. `None`: the service is about to be deleted, or leadership is lost.
+    pub fn append_comparison(&mut self, comparison: &Comparison, cx: &mut Context) -> Option<LogIndex> {
+        self.producers.find_service().filter(|service| service.id == comparison.id)?;
+        self.append_request(cx, |context| encode_comparison(context, comparison))
+    }
+
+    /// Whether this leader can append an entry of its own now.
+    pub fn can_append(&self, cx: &Context) -> bool {
+        accepts_events(cx) && self.has_capacity(cx)
     }
 
     /// Adds the outputs to the open batch if they are the next ones. Otherwise the log has them, or the next leader writes them.
@@ -52,7 +64,11 @@ impl<C: Clock> Publishing<C> {
         let tables = self.producers.stored(ServiceKind::Tables);
         let is_of_tables =
             tables.is_some_and(|tables| tables.id == part.id && tables.saved.next_index <= part.next_index);
+        // Such a snapshot was begun before cluster version 10, and could overwrite the majority's state.
+        let lacks_proof =
+            service.is_some() && part.is_last() && bytes.is_empty() && self.producers.has_comparisons();
         if accepts_events(cx)
+            && !lacks_proof
             && (service.is_some() || is_of_tables)
             && part.fits(last.index.next(), last.next_offset)
         {

@@ -9,6 +9,7 @@
 //!
 //! The *saver* is the node that takes the snapshot. A service's *claim* is the log that it needs, and the size of its next snapshot.
 
+use super::local::LocalService;
 use super::save::SnapshotPart;
 use super::space::{GROWTH_FACTOR, LogClaim, Space};
 use super::{Services, View, has_later_state};
@@ -25,6 +26,8 @@ use crate::stream::StoredService;
 /// A leader transfers leadership when its service hasn't worked for this long. The time doubles after each attempt.
 const TRANSFER_NS_MIN: u64 = 500 * NS_PER_MS;
 const TRANSFER_NS_MAX: u64 = 60 * NS_PER_S;
+/// Stored replies take one byte of the log for this many others.
+const REPLIES_GROWTH_FACTOR: u64 = 16;
 /// A successor with a working service is preferred if it lacks at most this many entries.
 const SUCCESSOR_LAG_MAX: u64 = 1000;
 
@@ -45,13 +48,13 @@ pub(super) struct SaveSchedule {
     row_bytes: u64,
     /// No snapshot is requested before this time, so failing snapshots can't keep all nodes busy, or crash them together. Each request and
     /// each applied part restarts the pause.
-    pause_end_ns: u64,
+    pub(super) pause_end_ns: u64,
     /// The request that no save has followed yet.
     request: Option<SaveRequest>,
     /// The nodes that were asked since the last valid snapshot, the most recent last.
     asked: Vec<NodeId>,
     /// Before this time, `Space::is_worth_a_save` starts no snapshot. Otherwise a small state would get one after each segment.
-    rest_end_ns: u64,
+    pub(super) rest_end_ns: u64,
 }
 
 impl SaveSchedule {
@@ -98,6 +101,12 @@ impl Services {
     /// Adds the leader's request to this node's report, and passes it to the service if it is for this node. `other` is the claim of
     /// the other kind of service.
     pub fn arrange_save(&mut self, report: &mut ServiceReport, other: Option<LogClaim>, view: &View<'_>) {
+        self.pace_save(other, view);
+        if self.is_compared(view) {
+            // A `compare` entry names the saver. A snapshot from before cluster version 10 can't become valid any more.
+            self.local.iter_mut().for_each(LocalService::drop_uncompared_save);
+            return;
+        }
         let own = view.cx.settings.node_id;
         let is_saver = |(node, report): (NodeId, &ServiceReport)| node != own && report.saver == Some(node);
         let has_other_saver = self.reports(view).any(is_saver);
@@ -120,7 +129,6 @@ impl Services {
         let of_leader = leader
             .and_then(|leader| leader.services[self.kind as usize].as_ref())
             .map_or(&*report, |service| &*service.report);
-        self.pace_save(other, view);
         let Some(local) = &mut self.local else { return };
         if has_other_saver {
             local.cancel_request();
@@ -158,8 +166,6 @@ impl Services {
     }
 
     fn choose_saver(&mut self, other: Option<LogClaim>, view: &View<'_>) {
-        use ServiceCondition::{Behind, Paused, Running};
-        let own = view.cx.settings.node_id;
         let now_ns = view.cx.now_ns;
         if now_ns < self.saves.pause_end_ns || view.confirmed_commit().is_none() {
             return;
@@ -179,24 +185,51 @@ impl Services {
             return;
         }
 
-        let able = self
-            .reports_of_savers(view)
-            .filter(|(_, report)| matches!(report.condition, Running | Paused | Behind));
+        let number = fold64(view.cx.raft.term().0, now_ns) | 1;
+        self.saves.request = self.ask_to_save(None, reason, view).map(|saver| SaveRequest { saver, number });
+    }
+
+    /// The nodes that can take a snapshot.
+    pub(super) fn list_able<'a>(
+        &'a self,
+        view: &View<'a>,
+    ) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
+        self.reports_of_savers(view).filter(|(_, report)| report.condition.has_state())
+    }
+
+    /// Returns the saver: `preferred`, or the node whose turn it is.
+    pub(super) fn ask_to_save(
+        &mut self,
+        preferred: Option<NodeId>,
+        reason: &str,
+        view: &View<'_>,
+    ) -> Option<NodeId> {
+        let node = self.take_turn(|node| preferred.is_none_or(|preferred| node == preferred), view)?;
+        tracing::info!("asking node {node} to save the {}'s state, because {reason}", self.kind.noun());
+        Some(node)
+    }
+
+    /// Chooses the node that copies its state next, and begins the pause.
+    pub(super) fn take_turn(
+        &mut self,
+        is_allowed: impl Fn(NodeId) -> bool,
+        view: &View<'_>,
+    ) -> Option<NodeId> {
+        let own = view.cx.settings.node_id;
         let asked = &self.saves.asked;
         // Nodes that were not asked yet come first. Followers are preferred, so that the leader's outputs don't wait for the copy.
         let rank = |(node, report): &(NodeId, &ServiceReport)| {
-            (asked.iter().position(|asked| asked == node), report.condition == Behind, *node == own, *node)
+            let is_behind = report.condition == ServiceCondition::Behind;
+            (asked.iter().position(|asked| asked == node), is_behind, *node == own, *node)
         };
-        let Some((node, _)) = able.min_by_key(rank) else { return };
-        tracing::info!("asking node {node} to save the {}'s state, because {reason}", self.kind.noun());
-        let saves = &mut self.saves;
-        saves.asked.retain(|asked| *asked != node);
-        saves.asked.push(node);
-        saves.request = Some(SaveRequest { saver: node, number: fold64(view.cx.raft.term().0, now_ns) | 1 });
-        saves.pause_end_ns = now_ns + self.limits.save_pause_ns;
+        let (node, _) = self.list_able(view).filter(|(node, _)| is_allowed(*node)).min_by_key(rank)?;
+        self.saves.asked.retain(|asked| *asked != node);
+        self.saves.asked.push(node);
+        self.saves.pause_end_ns = view.cx.now_ns + self.limits.save_pause_ns;
+        Some(node)
     }
 
-    fn find_reason_to_save(
+    pub(super) fn find_reason_to_save(
         &self,
         stored: &StoredService<'_>,
         space: &Space,
@@ -216,7 +249,11 @@ impl Services {
                 && !has_later_state(report, stored)
                 && Some(report.offset) < reached
         };
-        let limit = |factor| bytes.saturating_mul(factor).max(self.limits.growth_bytes_min);
+        let reply_bytes = self.local.as_ref().map_or(0, LocalService::reply_bytes);
+        let limit = |factor| {
+            let for_replies = reply_bytes * (REPLIES_GROWTH_FACTOR - GROWTH_FACTOR);
+            bytes.saturating_mul(factor).saturating_add(for_replies).max(self.limits.growth_bytes_min)
+        };
         let has_grown =
             grown_bytes >= limit(space.choose_factor()) || self.saves.row_bytes >= limit(GROWTH_FACTOR);
         match () {
@@ -261,8 +298,10 @@ impl Services {
     ) -> Option<NodeId> {
         // Reads and conditions need the leader's tables, also while no event arrives.
         let hangs = self.kind == ServiceKind::Tables && own.condition == ServiceCondition::Behind;
-        let is_further =
-            |report: &ServiceReport| report.offset > own.offset || (hangs && report.offset == own.offset);
+        let is_awaited = hangs || self.has_refused_calls;
+        let is_further = |report: &ServiceReport| {
+            report.offset > own.offset || (is_awaited && report.offset == own.offset)
+        };
         let best = self
             .working_successors(view)
             .filter(|(node, report)| is_further(report) && is_allowed(*node))
@@ -270,6 +309,7 @@ impl Services {
             .min();
         if own.condition.is_working() || !view.cx.raft.is_leader() {
             self.transfers.next = None;
+            self.has_refused_calls = false;
         } else if let Some(target) = best
             && !view.cx.control.is_draining()
             && self.transfers.is_due(view.cx.now_ns)

@@ -18,13 +18,14 @@ use crate::agent::batcher::peers::Peers;
 use crate::agent::batcher::publishing::Publishing;
 use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{
-    BatcherServiceRings, Phase, ProgressView, Question, SaveOrder, ServiceAssignment, ServiceEvent,
+    BatcherServiceRings, LocalParts, Phase, ProgressView, Question, SaveOrder, ServiceAssignment,
+    ServiceEvent,
 };
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::service::{ServiceCondition, ServiceKind};
-use crate::entry::{ClockTimes, Entry, StatePart};
+use crate::entry::{ClockTimes, Entry, Proof, StatePart};
 use crate::protocol::client::PublishErrorCode;
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::Producers;
@@ -41,9 +42,14 @@ const BACKLOG_FACTOR: usize = 4;
 pub(super) struct LocalService {
     kind: ServiceKind,
     pub(super) name: String,
+    pub(super) version: String,
     rings: BatcherServiceRings,
     /// Bytes of all entries that were sent to the service.
     sent_bytes: u64,
+    /// Entries that were applied in this turn.
+    unsent: Vec<Entry>,
+    /// The last entry that was offered to the service.
+    offered: LogIndex,
     /// The service has an entry that it should apply at once.
     needs_wake: bool,
     /// For tables: the index of one entry after each `entries_bytes` of the log, the newest first. If the tables haven't applied the oldest
@@ -73,6 +79,8 @@ pub(super) struct LocalService {
     save_at: Option<LogIndex>,
     /// The snapshot that this node is writing to the log.
     pub(super) save: Option<Save>,
+    /// Since when the program copies its state for a comparison.
+    copying_since_ns: Option<u64>,
     /// Why this node's last snapshot has failed. A valid snapshot of any node clears the text.
     pub(super) save_problem: Option<String>,
 }
@@ -102,8 +110,7 @@ impl LocalService {
     /// Without `ready_at`, the node is ready without waiting for the service.
     pub(super) fn new(
         kind: ServiceKind,
-        name: String,
-        rings: BatcherServiceRings,
+        LocalParts { name, version, rings }: LocalParts,
         ready_at: Option<LogIndex>,
     ) -> Self {
         Self {
@@ -112,7 +119,11 @@ impl LocalService {
             backlog_marks: VecDeque::new(),
             bytes_since_mark: 0,
             name,
+            version,
             rings,
+            unsent: Vec::new(),
+            offered: LogIndex::ZERO,
+            copying_since_ns: None,
             sent_bytes: 0,
             assignment: None,
             defect: None,
@@ -148,15 +159,11 @@ impl LocalService {
         cx: &Context,
     ) {
         let bytes = entry.len_bytes() as u64;
-        // An entry that isn't sent here is not lost: the service reads it from the files.
-        if self.takes_entries()
-            && self.sent_bytes - self.rings.progress.taken_bytes() < bytes_max
-            && self.rings.entries.push(entry.clone()).is_ok()
-        {
-            self.sent_bytes += bytes;
+        if entry.index() > self.offered && self.takes_entries() {
+            self.unsent.push(entry.clone());
         }
         // The tables are woken only for a query, or on a leader for rows, which may be due at once. Otherwise the next update wakes them.
-        self.needs_wake |= self.kind == ServiceKind::Program
+        self.needs_wake |= (self.kind == ServiceKind::Program && !self.unsent.is_empty())
             || !self.queries.is_empty()
             || (cx.raft.is_leader() && entry.events().is_ok_and(|it| it.may_have_rows()));
         if self.kind == ServiceKind::Tables && part.is_none() {
@@ -175,7 +182,44 @@ impl LocalService {
         }
     }
 
-    pub(super) fn wake(&mut self) {
+    pub(super) fn send_entries(&mut self, bytes_max: u64) {
+        let mut unsent = std::mem::take(&mut self.unsent);
+        unsent.drain(..).for_each(|entry| self.send_entry(entry, bytes_max));
+        self.unsent = unsent;
+        self.wake();
+    }
+
+    /// An entry that isn't sent here is not lost: the service reads it from the files.
+    pub(super) fn send_entry(&mut self, entry: Entry, bytes_max: u64) {
+        let bytes = entry.len_bytes() as u64;
+        self.offered = entry.index();
+        if self.takes_entries()
+            && self.sent_bytes - self.rings.progress.taken_bytes() < bytes_max
+            && self.rings.entries.push(entry).is_ok()
+        {
+            self.sent_bytes += bytes;
+        }
+    }
+
+    pub(super) fn wake_now(&mut self) {
+        self.needs_wake = true;
+        self.wake();
+    }
+
+    pub(super) fn reply_bytes(&self) -> u64 {
+        self.rings.progress.reply_bytes()
+    }
+
+    pub(super) fn has_file_before(&self, index: LogIndex) -> bool {
+        self.rings.progress.has_file_before(index)
+    }
+
+    pub(super) fn drop_uncompared_save(&mut self) {
+        self.save_at = None;
+        self.save.take_if(|save| save.proof == Some(Proof::NotCompared));
+    }
+
+    fn wake(&mut self) {
         if std::mem::take(&mut self.needs_wake) && self.takes_entries() {
             self.rings.wake.notify();
         }
@@ -257,6 +301,17 @@ impl Services {
                     started.part.save = clocks.into_iter().fold(cx.settings.seed, fold64);
                     local.save = Some(Save::new(self.kind, started, self.limits.part_bytes, cx.now_ns));
                     local.save_at = None;
+                }
+                ServiceEvent::Copying => local.copying_since_ns = Some(cx.now_ns),
+                ServiceEvent::Copied { problem } => {
+                    local.copying_since_ns = None;
+                    local.save_problem = problem;
+                }
+                ServiceEvent::Voted(vote) => self.votes.cast(vote),
+                ServiceEvent::UnstableBytes => self.votes.note_unstable_bytes(),
+                ServiceEvent::Outvoted => {
+                    local.save = None;
+                    self.votes.note_outvoted(cx.now_ns + self.limits.compare_every_ns);
                 }
                 // The state of a stopped service may be wrong, and its outputs may never be written.
                 ServiceEvent::Stopped(text) => {
@@ -392,7 +447,8 @@ impl Services {
             condition,
             offset,
             index: if lacks_state { view.retention.log_start().index } else { next_index },
-            saver: local.save.is_some().then_some(view.cx.settings.node_id),
+            saver: (local.save.is_some() || local.copying_since_ns.is_some())
+                .then_some(view.cx.settings.node_id),
             request: local.save.as_ref().map_or(0, |_| local.last_request),
         };
         self.update_counters(&mut local, &report, view);
@@ -415,8 +471,10 @@ impl Services {
         counters.timers.set(local.rings.progress.due_rows());
         counters.is_starting.set((!local.is_ready).into());
         counters.has_later_state.set(stored.is_some_and(|stored| has_later_state(report, &stored)).into());
+        counters.was_outvoted.set((now_ns < self.votes.alarm_end_ns).into());
+        let started_ns = local.copying_since_ns.or_else(|| local.save.as_ref().map(|save| save.started_ns));
         // Zero means that no snapshot runs, so the time is rounded up.
-        let saving_ms = local.save.as_ref().map(|save| (now_ns - save.started_ns) / NS_PER_MS + 1);
+        let saving_ms = started_ns.map(|started_ns| (now_ns - started_ns) / NS_PER_MS + 1);
         counters.saving_ms.set(saving_ms.unwrap_or(0));
         let waiting_ns = local.measure_outputs(stored.map(|stored| stored.next_output), now_ns);
         counters.outputs_waiting_ms.set(waiting_ns / NS_PER_MS);
@@ -436,6 +494,9 @@ impl Services {
             ServiceAssignment {
                 id: stored.id,
                 saved: stored.saved,
+                proof: stored.proof,
+                compares_after: self.votes.compares_after(),
+                outvote: self.votes.outvote,
                 next_offset: stored.next_offset,
                 valid_at: same_state.map_or(producers.applied_index(), |last| last.valid_at),
                 log_start: view.retention.log_start().index,
@@ -478,6 +539,7 @@ fn diagnose_service(local: &LocalService, phase: Phase, view: &View<'_>) -> Diag
         (None, _) => return Diagnosis { condition: ServiceCondition::Waiting, problem: None },
         (Some(_), _) => {
             let condition = match phase {
+                Phase::Outvoted => ServiceCondition::Outvoted,
                 Phase::Idle if view.lacks_state() => ServiceCondition::LacksState,
                 Phase::Idle | Phase::Loading => ServiceCondition::Loading,
                 Phase::Running => ServiceCondition::Running,
@@ -510,6 +572,7 @@ fn update_readiness(
         _ if local.problem.is_some() => true,
         _ if expects_commit => false,
         ServiceCondition::Waiting => !local.is_confirmed,
+        ServiceCondition::Outvoted => true,
         // A paused service waits for its outputs, which can't be written without a leader.
         ServiceCondition::Paused if !local.is_confirmed => true,
         ServiceCondition::Running | ServiceCondition::Paused => next_index > local.ready_at,

@@ -12,28 +12,40 @@
 //! | `save.rs` | sends the parts of a state to the leader |
 //! | `space.rs` | what a save needs and frees on the disks |
 //! | `leading.rs` | as leader: opens the service, chooses who saves, and passes leadership to a working service |
+//! | `rounds.rs` | as leader: decides when the nodes compare their states |
+//! | `votes.rs`, `verdict.rs` | exchange and count the votes of a comparison |
+//! | `calls.rs` | as leader: refuses calls that the service can't answer |
 //!
 //! This file changes [`Services`] and its counters. It also sends reports to peers, replies to queries, and the service's *assignment*: the
 //! last snapshot, whether this node leads, and whether to take a snapshot.
 
+mod calls;
 mod leading;
 mod local;
 mod queries;
+mod rounds;
 mod save;
 mod space;
+mod verdict;
+mod votes;
+
+pub use self::rounds::NotCompared;
+pub use self::space::LogClaim;
 
 use std::collections::VecDeque;
 
 use self::leading::{SaveSchedule, TransferSchedule};
 use self::local::LocalService;
+use self::rounds::RoundSchedule;
 use self::save::SnapshotPart;
+use self::votes::Votes;
 use super::context::Context;
 use super::members::Members;
 use super::peers::{PeerService, Peers};
 use super::retention::log_start::Retention;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::ReplyTo;
-use crate::agent::service::{BatcherServiceRings, Question, ServiceLimits};
+use crate::agent::service::{LocalParts, Question, ServiceLimits};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
 use crate::base::service::{ServiceCondition, ServiceKind};
@@ -68,6 +80,10 @@ struct ServiceCounters {
     states_saved: Counter,
     parts_sent_again: Counter,
     transfers: Counter,
+    /// An [`Agreement`](crate::base::service::Agreement).
+    agreement: Counter,
+    was_outvoted: Counter,
+    comparisons: Counter,
     /// The size of the tables, and its limit.
     rows: Counter,
     bytes: Counter,
@@ -96,6 +112,9 @@ impl ServiceCounters {
             states_saved: add(["service_states_saved", "tables_states_saved"]),
             parts_sent_again: add(["service_parts_sent_again", "tables_parts_sent_again"]),
             transfers: add(["service_transfers", "tables_transfers"]),
+            agreement: add([names::SERVICE_AGREEMENT, ""]),
+            was_outvoted: add([names::SERVICE_WAS_OUTVOTED, ""]),
+            comparisons: add(["service_comparisons", ""]),
             rows: add(["", names::TABLES_ROWS]),
             bytes: add(["", names::TABLES_BYTES]),
             bytes_max: add(["", names::TABLES_BYTES_MAX]),
@@ -119,6 +138,10 @@ pub struct View<'a> {
 impl View<'_> {
     fn stored(&self) -> Option<StoredService<'_>> {
         self.producers.stored(self.kind)
+    }
+
+    fn cluster_version(&self) -> u32 {
+        self.members.configurations().newest().cluster_version
     }
 
     fn lacks_state(&self) -> bool {
@@ -167,6 +190,10 @@ pub struct Services {
     next_update_ns: u64,
     saves: SaveSchedule,
     transfers: TransferSchedule,
+    rounds: RoundSchedule,
+    votes: Votes,
+    /// Callers wait for a leader whose service works.
+    has_refused_calls: bool,
     /// As leader: parts that wait for capacity.
     parts: VecDeque<SnapshotPart>,
     counters: ServiceCounters,
@@ -184,6 +211,9 @@ impl Services {
             next_update_ns: 0,
             saves: SaveSchedule::default(),
             transfers: TransferSchedule::default(),
+            rounds: RoundSchedule::default(),
+            votes: Votes::default(),
+            has_refused_calls: false,
             parts: VecDeque::new(),
             counters: ServiceCounters::new(kind, counters),
         }
@@ -219,20 +249,43 @@ impl Services {
             self.counters.states_saved.increment();
             self.update_soon();
         }
+        if self.kind == ServiceKind::Program
+            && entry.header().kind == EntryKind::Compare
+            && let Ok(comparison) = entry.view().comparison()
+        {
+            self.votes.begin_round(entry, comparison, cx.now_ns);
+            self.counters.comparisons.increment();
+            self.update_soon();
+        }
         if let Some(local) = &mut self.local {
             local.note_applied(entry, part.as_ref(), self.limits.entries_bytes, cx);
         }
     }
 
     /// Call this after the commit position is published, because the service reads the entries that it didn't get.
-    pub fn wake(&mut self) {
-        self.local.iter_mut().for_each(LocalService::wake);
+    pub fn send_entries(&mut self) {
+        if let Some(local) = &mut self.local {
+            local.send_entries(self.limits.entries_bytes);
+        }
+    }
+
+    /// Sends the next committed entry before it is applied.
+    pub fn send_early(&mut self, entry: &Entry) {
+        if let Some(local) = &mut self.local {
+            local.send_entry(entry.clone(), self.limits.entries_bytes);
+            local.wake_now();
+        }
+    }
+
+    pub fn has_own_snapshot_before(&self, index: LogIndex) -> bool {
+        self.local.as_ref().is_some_and(|local| local.has_file_before(index))
     }
 
     /// Makes the next turn check the condition and send the report, for example because the leader or a connection has changed.
     pub const fn update_soon(&mut self) {
         self.next_update_ns = 0;
         self.next_report_ns = 0;
+        self.votes.report_soon();
     }
 
     /// Queues a part of a snapshot, which this node appends as leader.
@@ -242,7 +295,7 @@ impl Services {
         }
     }
 
-    /// The name and the problem of this node's service, for a status. They can show what events contain.
+    /// The name, the version and the problem of this node's service, for a status. They can show what events contain.
     pub fn texts(&self, limited: Option<&LimitedClient>) -> Vec<(String, u64)> {
         let is_visible = |local: &&LocalService| {
             self.kind == ServiceKind::Tables || limited.is_none_or(|client| client.may_read(&local.name))
@@ -253,13 +306,15 @@ impl Services {
             return problem.flat_map(|text| split_text(names::TABLES_PROBLEM, text)).collect();
         }
         let problem = problem.flat_map(|text| split_text(names::SERVICE_PROBLEM, text));
-        split_text(names::SERVICE_NAME, &local.name).into_iter().chain(problem).collect()
+        let version = split_text(names::SERVICE_VERSION, &local.version);
+        split_text(names::SERVICE_NAME, &local.name).into_iter().chain(version).chain(problem).collect()
     }
 
     /// Gives this node a service. `at_start` is the last entry that is known to be committed.
-    pub fn set_local(&mut self, name: String, rings: BatcherServiceRings, at_start: LogIndex) {
+    pub fn set_local(&mut self, parts: LocalParts, at_start: LogIndex, log_end: LogIndex) {
+        self.votes.log_end_at_start = log_end;
         // Tables that haven't begun get no entry to wait for. So the node stays ready when they begin later.
-        self.local = Some(LocalService::new(self.kind, name, rings, self.is_used.then_some(at_start)));
+        self.local = Some(LocalService::new(self.kind, parts, self.is_used.then_some(at_start)));
         self.counters.is_starting.set(self.is_used.into());
     }
 
@@ -292,6 +347,7 @@ impl Services {
         self.send_assignment(view);
         let stored = view.stored();
         let counters = &self.counters;
+        counters.agreement.set(self.votes.agreement as u64);
         counters.saved_at.set(stored.map_or(0, |stored| stored.saved.next_index.0));
         // `first_part` is zero until the service has its first snapshot.
         let stored = stored.filter(|stored| stored.saved.first_part > LogIndex::ZERO);
@@ -300,11 +356,16 @@ impl Services {
         self.reports(view).map(|(_, report)| report.offset).max().unwrap_or_default().next()
     }
 
-    pub fn send_report(&mut self, report: ServiceReport, peers: &mut Peers, cx: &Context) {
-        let Self { report: last, next_report_ns, .. } = self;
+    pub fn send_report(&mut self, report: ServiceReport, is_compared: bool, peers: &mut Peers, cx: &Context) {
+        let last = std::mem::replace(&mut self.report, report);
+        // The vote goes first. Otherwise this node would seem to have passed a comparison without one.
+        if is_compared {
+            self.send_vote(peers, cx);
+        }
+        let Self { report, next_report_ns, .. } = self;
         let has_changed =
             (last.condition, last.saver, last.request) != (report.condition, report.saver, report.request);
-        if has_changed || (cx.now_ns >= *next_report_ns && report != ServiceReport::default()) {
+        if has_changed || (cx.now_ns >= *next_report_ns && *report != ServiceReport::default()) {
             *next_report_ns = cx.now_ns + REPORT_EVERY_NS;
             for slot in 0..peers.len() {
                 let report = match self.kind {
@@ -314,7 +375,6 @@ impl Services {
                 peers.report(slot, report, cx);
             }
         }
-        *last = report;
     }
 
     /// This node and the connected members, as far as they run a service.

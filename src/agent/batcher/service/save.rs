@@ -1,8 +1,10 @@
 //! A save of this node's service. The parts go to the leader, and are sent again until this node's log has them in order.
 //!
 //! A [`Save`] writes one snapshot to the log. Sent at once, the snapshot would delay later events. So the parts are paced: by short
-//! bursts in a quiet log, and otherwise in proportion to the other entries. An empty last part makes the snapshot valid. It is sent when
-//! all other parts, and all outputs before the snapshot, are committed. This file changes only [`Save`]; `local.rs` sends the parts.
+//! bursts in a quiet log, and otherwise in proportion to the other entries. A last part makes the snapshot valid. It is sent when
+//! all other parts, and all outputs before the snapshot, are committed, and the comparison has a result.
+//!
+//! This file changes only [`Save`]; `local.rs` sends the parts.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;
@@ -11,7 +13,7 @@ use crate::agent::service::{SavePiece, StartedSave};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Term};
 use crate::base::service::ServiceKind;
-use crate::entry::{Entry, StatePart};
+use crate::entry::{Entry, Proof, StatePart};
 use crate::stream::StoredService;
 
 /// Most parts that are sent and not in the log.
@@ -40,6 +42,8 @@ pub(super) struct Save {
     kind: ServiceKind,
     /// The description that the next part gets. Its `position` counts the bytes of the earlier parts.
     next: StatePart,
+    /// `None`: the last part waits for the result of the comparison.
+    pub(super) proof: Option<Proof>,
     /// The bytes of the state, as the program writes them. `None`: all pieces were taken.
     pieces: Option<Receiver<SavePiece>>,
     /// The parts that were sent, and that this node hasn't applied yet, the oldest first.
@@ -65,13 +69,14 @@ pub(super) struct Save {
 impl Save {
     pub(super) fn new(
         kind: ServiceKind,
-        StartedSave { part, pieces }: StartedSave,
+        StartedSave { part, pieces, proof }: StartedSave,
         part_bytes: usize,
         started_ns: u64,
     ) -> Self {
         Self {
             kind,
             next: part,
+            proof,
             pieces: Some(pieces),
             unconfirmed: VecDeque::new(),
             first_part: LogIndex::ZERO,
@@ -85,6 +90,11 @@ impl Save {
             started_ns,
             problem: None,
         }
+    }
+
+    /// The first entry that the state doesn't contain.
+    pub(super) const fn next_index(&self) -> LogIndex {
+        self.next.next_index
     }
 
     pub(super) fn deadline_ns(&self) -> Option<u64> {
@@ -140,9 +150,13 @@ impl Save {
         self.take_pieces()?;
         // If all nodes restart with this state, nobody computes the outputs before it again.
         let has_outputs = stored.next_output >= self.next.next_output;
-        if self.pieces.is_none() && self.unconfirmed.is_empty() && has_outputs {
+        if self.pieces.is_none()
+            && self.unconfirmed.is_empty()
+            && has_outputs
+            && let Some(proof) = self.proof
+        {
             let part = StatePart { first_part: self.first_part, ..self.next };
-            self.unconfirmed.push_back(SnapshotPart { part, bytes: Vec::new() });
+            self.unconfirmed.push_back(SnapshotPart { part, bytes: proof.to_bytes() });
         }
 
         if is_lost || sent == 0 {

@@ -1,0 +1,53 @@
+//! Decides whether the leader takes calls.
+//!
+//! Only the leader's service replies. So a call that it can't answer is refused before it enters the log, and the caller repeats it. That
+//! may be at another leader, because a leader without a working service transfers its leadership.
+
+use super::{Services, View};
+use crate::agent::batcher::context::{Refusal, explain_old_version};
+use crate::base::service::ServiceCondition;
+use crate::base::text::shown;
+use crate::entry::{COMPARISONS_SINCE, Proof};
+use crate::protocol::client::PublishErrorCode::{self, NeedsUpgrade, NoService, ServiceNotReady};
+
+impl Services {
+    pub fn obstacle_to_calls(&mut self, name: &str, view: &View<'_>) -> Option<Refusal<PublishErrorCode>> {
+        let node = view.cx.settings.node_id;
+        let stored = view.stored().filter(|stored| stored.name == name);
+        // A service of release 0.5 replies only from its first comparison on.
+        let is_extended =
+            stored.is_some_and(|stored| stored.proof != Proof::NotCompared || self.votes.round.is_some());
+        if is_extended && self.report.condition.has_state() && !view.cx.callers.is_backed_up() {
+            return None;
+        }
+
+        let begins = self
+            .reports(view)
+            .any(|(_, report)| report.condition == ServiceCondition::Waiting && report.name == name);
+        let is_starting = view.cx.started_ns + super::REPORT_EVERY_NS > view.cx.now_ns;
+        let (code, text) = match stored {
+            _ if !view.cx.has_applied_own_term() => {
+                (ServiceNotReady, "the new leader has not committed an entry yet".to_owned())
+            }
+            _ if !self.is_compared(view) => {
+                (NeedsUpgrade, explain_old_version("calls", COMPARISONS_SINCE, view.cluster_version()))
+            }
+            None if begins || is_starting => (ServiceNotReady, "the service is about to begin".to_owned()),
+            None => (
+                NoService,
+                format!("the cluster has no service '{}'; `tercet status` shows its service", shown(name)),
+            ),
+            Some(_) => {
+                self.has_refused_calls = true;
+                let condition = self.report.condition.name().replace('_', " ");
+                (
+                    ServiceNotReady,
+                    format!(
+                        "the service on node {node} can't reply now (condition: {condition}); see `tercet status`"
+                    ),
+                )
+            }
+        };
+        Some(Refusal { code, text })
+    }
+}

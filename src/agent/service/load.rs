@@ -1,0 +1,166 @@
+//! Creates the state machine, and loads a snapshot into it.
+//!
+//! That is the log's snapshot, unless no majority has agreed on it. Then the node's own file comes first, so that a wrong node can't
+//! overwrite the states of the others.
+
+use std::io::{self, Read, Write};
+
+use super::feed::Cursor;
+use super::own_snapshots::{Checksum, OwnSnapshotHeader};
+use super::replies::StoredReplies;
+use super::rings::{Phase, ServiceAssignment, Wanted};
+use super::snapshot::StateReader;
+use super::{End, Machine, Running, ServiceRunner, defect, guard, replaces_outvoted, shorten};
+use crate::base::ids::{LogIndex, Offset, Sequence};
+use crate::entry::Proof;
+
+/// Where a loaded state continues.
+struct Start {
+    next_index: LogIndex,
+    next_offset: Offset,
+    next_output: Sequence,
+}
+
+/// Computes the checksum of a snapshot while it is read.
+struct Checked<R> {
+    state: R,
+    checksum: Option<Checksum>,
+}
+
+impl<R: Read> Checked<R> {
+    fn finish_checksum(&mut self) -> Option<u64> {
+        let checksum = self.checksum.as_mut()?;
+        io::copy(&mut self.state, checksum).ok().map(|_| checksum.value())
+    }
+}
+
+impl<R: Read> Read for Checked<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.state.read(buffer)?;
+        self.checksum.iter_mut().try_for_each(|checksum| checksum.write_all(&buffer[..count]))?;
+        Ok(count)
+    }
+}
+
+/// Loads a snapshot of either format.
+pub fn load_state(
+    machine: &mut Machine,
+    proof: Proof,
+    state: &mut dyn Read,
+) -> Result<StoredReplies, String> {
+    let replies = match proof {
+        Proof::NotCompared => StoredReplies::default(),
+        Proof::Agreed | Proof::Unproven => StoredReplies::read(state).map_err(|error| error.to_string())?,
+    };
+    guard(|| machine.load(state)).flatten().map_err(|text| shorten(&text))?;
+    Ok(replies)
+}
+
+impl ServiceRunner {
+    /// The assignment, if the log has all that the service needs to begin.
+    pub(super) fn startable_assignment(&self) -> Option<ServiceAssignment> {
+        self.assignment.filter(|ServiceAssignment { saved, proof, log_start, .. }| {
+            !self.is_stopped
+                && saved.next_index >= self.log_start.max(*log_start)
+                && self.outvoted_at.is_none_or(|index| replaces_outvoted(saved, *proof, index))
+        })
+    }
+
+    pub(super) fn begin(&mut self, wait: &mut dyn FnMut()) -> Result<usize, End> {
+        let Some(assignment) =
+            self.startable_assignment().filter(|assignment| self.feed.is_readable(assignment.valid_at))
+        else {
+            return Ok(0);
+        };
+        let ServiceAssignment { id, saved, proof, next_offset, .. } = assignment;
+        let own = self.open_own_snapshot(&assignment, wait)?;
+        let mut start = own.as_ref().map_or(
+            Start { next_index: saved.next_index, next_offset, next_output: Sequence(1) },
+            |(OwnSnapshotHeader { next_index, next_offset, next_output, .. }, _)| Start {
+                next_index: *next_index,
+                next_offset: *next_offset,
+                next_output: *next_output,
+            },
+        );
+        let tests_format = self.outvoted_at.take().is_some() && self.voting.was_by_bytes;
+        self.rings.progress.set(Phase::Loading, start.next_index, Offset::ZERO);
+        self.marker.set(start.next_offset);
+        let noun = self.plan.kind.noun();
+        let offset = start.next_offset.prev();
+        let kind = self.plan.kind;
+        let node = self.node;
+        let defect = |text: String| defect(kind, node, offset.next(), &text);
+        let not_loaded = |text| defect(format!("cannot load the saved state: {text}"));
+        let mut machine = guard(|| (self.plan.create)()).map_err(defect)?;
+        let mut replies = StoredReplies::default();
+        if let Some((_, mut state)) = own {
+            replies = load_state(&mut machine, proof, &mut state).map_err(not_loaded)?;
+            tracing::info!("the {noun} has loaded this node's own snapshot at offset {offset}");
+        } else if saved.first_part > LogIndex::ZERO {
+            let state = StateReader::new(&mut self.feed, &assignment, &self.control, wait);
+            let mut state = Checked { state, checksum: tests_format.then(Checksum::default) };
+            let loaded = load_state(&mut machine, proof, &mut state);
+            let checksum = state.finish_checksum();
+            start.next_output = state.state.finish()?.next_output;
+            replies = loaded.map_err(not_loaded)?;
+            checksum.into_iter().for_each(|checksum| self.test_format(&machine, &replies, checksum));
+            tracing::info!("the {noun} has loaded its state at offset {offset}");
+        }
+
+        self.kept.restart(start.next_output);
+        self.running = Some(Running {
+            machine,
+            id,
+            entries: Cursor::new(Wanted::Inputs, start.next_index),
+            unfinished: None,
+            outputs: Cursor::new(Wanted::Outputs(id), start.next_index),
+            next_offset: start.next_offset,
+            is_extended: proof != Proof::NotCompared,
+            replies,
+        });
+        Ok(1)
+    }
+
+    /// `None`: the service starts from the log's snapshot.
+    fn open_own_snapshot(
+        &mut self,
+        assignment: &ServiceAssignment,
+        wait: &mut dyn FnMut(),
+    ) -> Result<Option<(OwnSnapshotHeader, impl Read + use<>)>, End> {
+        let log_start = self.log_start.max(assignment.log_start);
+        while let Some(index) = self.own.find_valid(assignment.saved.next_index)
+            && assignment.proof == Proof::Unproven
+            && self.outvoted_at.is_none()
+            && index >= log_start
+        {
+            let chain = self.read_chain_before(index, wait)?;
+            let reason = match self.own.open(index) {
+                Ok((header, state)) if (header.id, header.chain) == (assignment.id, chain) => {
+                    return Ok(Some((header, state)));
+                }
+                Ok(_) => "it belongs to another log".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            tracing::warn!("cannot use this node's own snapshot {index} of the service: {reason}");
+            self.own.remove_if(|other| other == index);
+            if self.own.find_valid(assignment.saved.next_index) == Some(index) {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    fn read_chain_before(&mut self, index: LogIndex, wait: &mut dyn FnMut()) -> Result<u64, End> {
+        let mut cursor = Cursor::new(Wanted::All, index);
+        loop {
+            if self.control.is_stopped() {
+                return Err(End::Interrupted);
+            }
+            self.feed.take_replies(&mut [&mut cursor])?;
+            match self.feed.next_entry(&mut cursor) {
+                Some(entry) => return Ok(entry.header().prev_chain),
+                None => wait(),
+            }
+        }
+    }
+}

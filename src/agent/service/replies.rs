@@ -1,0 +1,353 @@
+//! The replies that callers may ask for again.
+//!
+//! A caller that loses its connection repeats its calls, perhaps at a new leader. The service must not apply them twice, so every node
+//! stores the replies. They are a part of the replicated state: only entries of the log change them, and snapshots contain them.
+//!
+//! Each call names the first reply that its caller lacks, which frees the earlier ones. The reply to a call with an id stays, because any
+//! producer can repeat that call later. If all replies need too much memory, the oldest go.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::io::{self, Read};
+
+use twox_hash::XxHash3_64;
+
+use crate::archive::list_selectors;
+use crate::base::bytes::{ByteReader, ByteWriter};
+use crate::base::checksum::{crc32, fold64};
+use crate::base::ids::{Offset, ProducerId, Sequence};
+use crate::base::layout::{Layout, layout};
+use crate::entry::{Erasure, EventView, ID_ATTRIBUTE, KEY_ATTRIBUTE, REPLY_ATTRIBUTE};
+use crate::protocol::client::{AckKind, ReplyKind, ReplyView};
+
+/// The memory of all replies. Nodes must drop the same replies, so this belongs to the cluster version.
+const BYTES_MAX: usize = 16 << 20;
+/// Finding the oldest replies takes time, so this much is freed at once.
+const FREED_BYTES: usize = BYTES_MAX / 16;
+/// Stands for the producer of all calls with ids.
+const ANY_PRODUCER: ProducerId = ProducerId(0);
+
+/// For the tables of `docs/internals/PROTOCOL.md`.
+pub const LAYOUTS: &[Layout] =
+    &[RepliesHeader::LAYOUT, StoredReply::LAYOUT, super::OwnSnapshotHeader::LAYOUT];
+
+layout! {
+    struct RepliesHeader {
+        /// The checksum of all replies that the service has given.
+        sum: u64;
+        /// The bytes of the stored replies, which follow.
+        bytes: u64, to BYTES_MAX;
+    }
+}
+
+layout! {
+    #[derive(Clone, Copy)]
+    struct StoredReply {
+        /// 0: the call has an id.
+        producer: ProducerId;
+        sequence: Sequence;
+        offset: Offset, from 1;
+        /// The topic and the key of the call follow, for erasures. The body of the reply comes last.
+        topic_bytes: u8;
+        has_key: bool;
+        key_bytes: u16;
+        /// 1: the body is the text of an error.
+        is_rejected: bool;
+        body_bytes: u32;
+    }
+}
+
+impl StoredReply {
+    const fn data_bytes(&self) -> usize {
+        self.topic_bytes as usize + self.key_bytes as usize + self.body_bytes as usize
+    }
+
+    const fn total_bytes(&self) -> usize {
+        Self::BYTES + self.data_bytes()
+    }
+}
+
+/// An event whose publisher waits for a reply.
+pub(super) struct Call<'a> {
+    /// The caller has the replies before this sequence.
+    first_missing: Sequence,
+    has_id: bool,
+    topic: &'a str,
+    key: Option<&'a [u8]>,
+    sequence: Sequence,
+}
+
+impl<'a> Call<'a> {
+    #[inline]
+    pub(super) fn of(event: &EventView<'a>) -> Option<Self> {
+        let mut first_missing = None;
+        let mut has_id = false;
+        let mut key = None;
+        for (name, value) in event.attributes {
+            match name {
+                REPLY_ATTRIBUTE => first_missing = str::from_utf8(value).ok()?.parse().ok().map(Sequence),
+                ID_ATTRIBUTE => has_id = true,
+                KEY_ATTRIBUTE => key = key.or(Some(value)),
+                _ => {}
+            }
+        }
+        Some(Self {
+            first_missing: first_missing?,
+            has_id,
+            topic: event.topic,
+            key,
+            sequence: event.sequence,
+        })
+    }
+}
+
+struct Slot {
+    head: StoredReply,
+    /// Where its data begins, counted from the first byte that the queue has ever had.
+    position: usize,
+}
+
+/// Replies in the order of the log. One buffer has the data of all, so that a call needs no allocation.
+#[derive(Default)]
+struct Queue {
+    slots: VecDeque<Slot>,
+    data: Vec<u8>,
+    /// The position of the first byte of `data`.
+    start: usize,
+}
+
+impl Queue {
+    fn push(&mut self, head: StoredReply, parts: [&[u8]; 3]) {
+        self.slots.push_back(Slot { head, position: self.start + self.data.len() });
+        parts.into_iter().for_each(|part| self.data.put(part));
+    }
+
+    fn data_of(&self, slot: &Slot) -> &[u8] {
+        &self.data[slot.position - self.start..][..slot.head.data_bytes()]
+    }
+
+    /// Returns the bytes that it has freed.
+    fn drop_while(&mut self, mut is_dropped: impl FnMut(&StoredReply) -> bool) -> usize {
+        let mut freed = 0;
+        while let Some(slot) = self.slots.pop_front_if(|slot| is_dropped(&slot.head)) {
+            freed += slot.head.total_bytes();
+        }
+        let unused = self.slots.front().map_or(self.data.len(), |slot| slot.position - self.start);
+        if 2 * unused > self.data.len() {
+            self.data.drain(..unused);
+            self.start += unused;
+            // A caller that has become quiet must not keep the memory of its busiest time.
+            if self.data.capacity() > 8 * self.data.len().max(4096) {
+                self.data.shrink_to_fit();
+                self.slots.shrink_to_fit();
+            }
+        }
+        freed
+    }
+
+    /// `place` must grow from reply to reply.
+    fn find(&self, wanted: u64, place: impl Fn(&StoredReply) -> u64) -> Option<ReplyView<'_>> {
+        let newest = self.slots.back().filter(|slot| place(&slot.head) == wanted);
+        let search =
+            || self.slots.get(self.slots.binary_search_by_key(&wanted, |slot| place(&slot.head)).ok()?);
+        let slot = newest.or_else(search)?;
+        let data = self.data_of(slot);
+        let kind = if slot.head.is_rejected { ReplyKind::Rejected } else { ReplyKind::Replied };
+        Some(ReplyView { kind, body: &data[data.len() - slot.head.body_bytes as usize..] })
+    }
+}
+
+#[derive(Default)]
+pub struct StoredReplies {
+    queues: BTreeMap<ProducerId, Queue>,
+    bytes: usize,
+    sum: u64,
+}
+
+impl StoredReplies {
+    /// The checksum of all replies so far, also of those that are freed.
+    pub const fn sum(&self) -> u64 {
+        self.sum
+    }
+
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn add(&mut self, caller: ProducerId, offset: Offset, call: &Call<'_>, reply: ReplyView<'_>) {
+        let is_rejected = reply.kind == ReplyKind::Rejected;
+        self.sum = fold64(self.sum, XxHash3_64::oneshot(reply.body) ^ u64::from(is_rejected));
+        let key = call.key.unwrap_or_default();
+        let head = StoredReply {
+            producer: if call.has_id { ANY_PRODUCER } else { caller },
+            sequence: call.sequence,
+            offset,
+            topic_bytes: call.topic.len() as u8,
+            has_key: call.key.is_some(),
+            key_bytes: key.len() as u16,
+            is_rejected,
+            body_bytes: reply.body.len() as u32,
+        };
+        if let Some(own) = self.queues.get_mut(&caller) {
+            self.bytes -= own.drop_while(|stored| stored.sequence < call.first_missing);
+        }
+        self.insert(head, [call.topic.as_bytes(), key, reply.body]);
+        if self.bytes > BYTES_MAX {
+            self.drop_oldest();
+        }
+    }
+
+    fn insert(&mut self, head: StoredReply, parts: [&[u8]; 3]) {
+        self.queues.entry(head.producer).or_default().push(head, parts);
+        self.bytes += head.total_bytes();
+    }
+
+    fn drop_oldest(&mut self) {
+        let oldest = |id: ProducerId, queue: &Queue| Some(Reverse((queue.slots.front()?.head.offset, id)));
+        let mut fronts: BinaryHeap<_> =
+            self.queues.iter().filter_map(|(id, queue)| oldest(*id, queue)).collect();
+        while self.bytes > BYTES_MAX - FREED_BYTES {
+            let Reverse((offset, id)) = fronts.pop().expect("the bytes belong to replies");
+            let queue = self.queues.get_mut(&id).expect("the heap has only stored producers");
+            self.bytes -= queue.drop_while(|stored| stored.offset == offset);
+            fronts.extend(oldest(id, queue));
+        }
+        self.queues.retain(|_, queue| !queue.slots.is_empty());
+    }
+
+    /// The reply to a call that was acknowledged in this way. `offset` is zero if the acknowledgement has none.
+    pub(super) fn find(
+        &self,
+        caller: ProducerId,
+        sequence: Sequence,
+        offset: Offset,
+        kind: AckKind,
+    ) -> ReplyView<'_> {
+        let own = self.queues.get(&caller).filter(|_| kind != AckKind::DuplicateId);
+        let by_id = || self.queues.get(&ANY_PRODUCER)?.find(offset.0, |stored| stored.offset.0);
+        let found = own.and_then(|own| own.find(sequence.0, |stored| stored.sequence.0));
+        found.or_else(by_id).unwrap_or(ReplyView::FORGOTTEN)
+    }
+
+    /// A deleted producer can't repeat its calls.
+    pub(super) fn drop_producer(&mut self, id: ProducerId) {
+        self.bytes -= self.queues.remove(&id).map_or(0, |mut queue| queue.drop_while(|_| true));
+    }
+
+    pub(super) fn erase(&mut self, erasure: &Erasure) {
+        let is_erased = |head: &StoredReply, data: &[u8]| {
+            let (topic, rest) = data.split_at(head.topic_bytes.into());
+            let key = head.has_key.then(|| &rest[..head.key_bytes.into()]);
+            head.offset < erasure.before
+                && crc32(topic) == erasure.topic_crc
+                && list_selectors(&String::from_utf8_lossy(topic), head.offset, key)
+                    .contains(&erasure.selector)
+        };
+        self.bytes = 0;
+        for queue in std::mem::take(&mut self.queues).values() {
+            for slot in queue.slots.iter().filter(|slot| !is_erased(&slot.head, queue.data_of(slot))) {
+                self.insert(slot.head, [queue.data_of(slot), &[], &[]]);
+            }
+        }
+    }
+
+    /// The beginning of a snapshot. The program's bytes follow.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(RepliesHeader::BYTES + self.bytes);
+        out.put(&RepliesHeader { sum: self.sum, bytes: self.bytes as u64 }.encode());
+        for queue in self.queues.values() {
+            for slot in &queue.slots {
+                out.put(&slot.head.encode());
+                out.put(queue.data_of(slot));
+            }
+        }
+        assert_eq!(out.len(), RepliesHeader::BYTES + self.bytes, "each reply is counted once");
+        out
+    }
+
+    /// Reads the beginning of a snapshot.
+    pub fn read(state: &mut dyn Read) -> io::Result<Self> {
+        let invalid = || io::Error::other("its stored replies are invalid");
+        let mut header = [0; RepliesHeader::BYTES];
+        state.read_exact(&mut header)?;
+        let RepliesHeader { sum, bytes } =
+            RepliesHeader::parse(&mut ByteReader::new(&header)).map_err(|_| invalid())?;
+        let mut all = vec![0; bytes as usize];
+        state.read_exact(&mut all)?;
+        let mut reader = ByteReader::new(&all);
+        let mut replies = Self { sum, ..Self::default() };
+        while reader.left() > 0 {
+            let head = StoredReply::parse(&mut reader).map_err(|_| invalid())?;
+            replies.insert(head, [reader.take(head.data_bytes()).map_err(|_| invalid())?, &[], &[]]);
+        }
+        Ok(replies)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AckKind, Call, Erasure, Offset, ProducerId, ReplyKind, ReplyView, Sequence, StoredReplies};
+    use crate::archive::Erased;
+    use crate::base::ids::LogIndex;
+
+    /// In these tests, a call's sequence is also its offset.
+    fn call(sequence: u64, first_missing: u64) -> Call<'static> {
+        let first_missing = Sequence(first_missing);
+        Call { first_missing, has_id: false, topic: "orders", key: None, sequence: Sequence(sequence) }
+    }
+
+    fn add(replies: &mut StoredReplies, caller: u64, call: &Call<'_>, body: &[u8]) {
+        replies.add(
+            ProducerId(caller),
+            Offset(call.sequence.0),
+            call,
+            ReplyView { kind: ReplyKind::Replied, body },
+        );
+    }
+
+    fn list(replies: &StoredReplies, caller: u64) -> Vec<u64> {
+        let find =
+            |number| replies.find(ProducerId(caller), Sequence(number), Offset(number), AckKind::Duplicate);
+        (1..=40).filter(|number| find(*number) != ReplyView::FORGOTTEN).collect()
+    }
+
+    #[test]
+    fn received_replies_go_unless_they_have_ids() {
+        let replies = &mut StoredReplies::default();
+        add(replies, 1, &call(1, 1), b"a");
+        add(replies, 1, &Call { has_id: true, ..call(2, 1) }, b"b");
+        add(replies, 1, &call(3, 1), b"c");
+        add(replies, 1, &call(4, 3), b"d");
+        assert_eq!(list(replies, 1), [2, 3, 4]);
+        replies.drop_producer(ProducerId(1));
+        assert_eq!(replies.find(ProducerId(9), Sequence(1), Offset(2), AckKind::DuplicateId).body, b"b");
+        assert_eq!(list(replies, 1), [2]);
+    }
+
+    #[test]
+    fn oldest_replies_go_at_the_limit() {
+        let replies = &mut StoredReplies::default();
+        (1..=20).for_each(|number| add(replies, 1 + number % 2, &call(number, 1), &vec![0; 1 << 20]));
+        assert_eq!(list(replies, 1), [8, 10, 12, 14, 16, 18, 20]);
+        assert_eq!(list(replies, 2), [7, 9, 11, 13, 15, 17, 19]);
+    }
+
+    #[test]
+    fn erasure_drops_only_its_replies_also_from_snapshots() {
+        let replies = &mut StoredReplies::default();
+        add(replies, 1, &Call { key: Some(b"ada"), ..call(1, 1) }, b"secret");
+        add(replies, 1, &Call { key: Some(b"ben"), ..call(2, 1) }, b"b");
+        add(replies, 1, &Call { key: Some(b"ada"), topic: "other", ..call(3, 1) }, b"c");
+        let hash = Erased::Key(b"ada").hash("orders");
+        replies.erase(&Erasure {
+            topic_crc: hash.topic_crc,
+            selector: hash.selector,
+            before: Offset(4),
+            since: LogIndex(9),
+        });
+        let snapshot = replies.encode();
+        assert!(!snapshot.windows(6).any(|bytes| bytes == b"secret"));
+        let loaded = StoredReplies::read(&mut &snapshot[..]).unwrap();
+        assert_eq!((list(&loaded, 1), loaded.sum()), (vec![2, 3], replies.sum()));
+    }
+}
