@@ -10,7 +10,10 @@ use super::raw::{Field, RawNode, RawSettings};
 use crate::base::address::Address;
 use crate::base::ids::NodeId;
 use crate::base::limits::{NODE_ID_MAX, NODES_MAX};
-use crate::base::settings::{Format, Integer, NodeAddresses, RawValue, Settings, Size, check_port, rows};
+use crate::base::settings::{
+    Format, IdleStrategy, Integer, NodeAddresses, RawValue, ServicePlace, Settings, Size, ThreadingMode,
+    check_port, rows,
+};
 use crate::base::text::shown;
 
 type Checked<T> = Result<T, ConfigError>;
@@ -41,13 +44,14 @@ type Check = fn(&Settings, &RawValue) -> Result<(), String>;
 
 /// The checks that compare a key with other settings. A check runs only if its key is set. `node_id` must come first, because
 /// `check_http_port` panics if this node is not listed.
-const CHECKS: [(&str, Check); 7] = [
+const CHECKS: [(&str, Check); 8] = [
     ("node_id", check_node_id),
     ("http.listen", check_http_port),
     ("security.tls_key", check_tls_cert),
     ("security.tls_ca", check_tls_cert),
     ("security.clients", check_tls_cert),
     ("log.retention_slack_age", check_retention_age),
+    ("threads.service", check_service_place),
     ("log.retention_bytes", |settings, value| {
         Size(settings.log.segment_bytes..=u64::MAX).read(value).map(|_: u64| ())
     }),
@@ -61,6 +65,20 @@ fn check_node_id(settings: &Settings, _: &RawValue) -> Result<(), String> {
     let listed: Vec<String> = settings.nodes.iter().map(|node| node.id.to_string()).collect();
     let listed = listed.join(", ");
     Err(format!("{id} is not in the list of nodes ({listed}); correct it, or add the node"))
+}
+
+fn check_service_place(Settings { threads, .. }: &Settings, _: &RawValue) -> Result<(), String> {
+    match threads.service {
+        Some(ServicePlace::Core(core)) if threads.cores.contains(&core) => {
+            Err(format!("core {core} is in threads.cores too; use each core once"))
+        }
+        Some(ServicePlace::Node)
+            if threads.idle != IdleStrategy::Spin || threads.mode == ThreadingMode::Dedicated =>
+        {
+            Err("\"node\" needs threads.idle = \"spin\", and no dedicated threads".to_owned())
+        }
+        _ => Ok(()),
+    }
 }
 
 fn check_retention_age(settings: &Settings, _: &RawValue) -> Result<(), String> {

@@ -116,6 +116,7 @@ pub struct NodeBuilder {
     formats: bool,
     accepts_loss: bool,
     service: Option<BuiltService>,
+    service_version: Option<String>,
 }
 
 /// A service, or why it can't be used. Panics of the program's code are caught on the service's thread.
@@ -149,6 +150,14 @@ impl NodeBuilder {
         self
     }
 
+    /// Names the build of the [service](Self::service), in up to 64 bytes. `tercet status` shows it for each node. The default is the
+    /// program's build id. Different versions can run together.
+    #[must_use]
+    pub fn service_version(mut self, version: &str) -> Self {
+        self.service_version = Some(version.to_owned());
+        self
+    }
+
     /// Sets the service. If `plan` is an error, or a service is already set, [`start`](Self::start) fails.
     pub(crate) fn with_service(mut self, plan: Result<ServicePlan, String>) -> Self {
         let second = "a cluster has only one service; put both state machines into one";
@@ -167,8 +176,10 @@ impl NodeBuilder {
     }
 
     pub(crate) fn start_on<D: Disk + Clone + 'static>(self, disk: D) -> Result<Node, NodeError> {
-        let Self { settings, formats, accepts_loss, service } = self;
-        let service = service.map(|BuiltService(AssertUnwindSafe(plan))| plan).transpose();
+        let Self { settings, formats, accepts_loss, service, service_version } = self;
+        let service = service
+            .map(|BuiltService(AssertUnwindSafe(plan))| add_version(plan?, service_version))
+            .transpose();
         let service = service.map_err(|text| NodeError { text, exit_code: 2 })?;
         if formats && is_new(&settings.data_dir) {
             format(&settings)?;
@@ -203,6 +214,16 @@ impl NodeBuilder {
             }
         }
     }
+}
+
+fn add_version(plan: ServicePlan, version: Option<String>) -> Result<ServicePlan, String> {
+    let of_build =
+        || buildid::build_id().unwrap_or_default().iter().take(6).map(|byte| format!("{byte:02x}")).collect();
+    let version = version.unwrap_or_else(of_build);
+    if version.len() > 64 || version.contains(char::is_control) {
+        return Err("the service's version must have at most 64 bytes, and no control characters".to_owned());
+    }
+    Ok(ServicePlan { version, ..plan })
 }
 
 fn join(supervisor: JoinHandle<Result<(), NodeError>>) -> Result<(), NodeError> {
@@ -265,7 +286,7 @@ impl Node {
     /// A node with these settings.
     #[must_use]
     pub const fn builder(settings: Settings) -> NodeBuilder {
-        NodeBuilder { settings, formats: false, accepts_loss: false, service: None }
+        NodeBuilder { settings, formats: false, accepts_loss: false, service: None, service_version: None }
     }
 
     /// Whether the node accepts connections. The cluster may have no leader yet. A node with damaged log entries first

@@ -41,14 +41,15 @@ use crate::agent::boot::Booted;
 use crate::agent::conductor::ConductorSettings;
 use crate::agent::connections::access::Access;
 use crate::agent::rings::control::{Control, Fatal};
-use crate::agent::service::ServicePlan;
+use crate::agent::service::{ServicePlan, SnapshotDirectory};
 use crate::base::document::Document;
 use crate::base::ids::{EntryId, GroupId, LogIndex, StartId};
 use crate::base::limits::NODES_MAX;
+use crate::base::service::ServiceKind;
 use crate::config::Settings;
 use crate::entry::Configuration;
 use crate::http::HttpServer;
-use crate::log::layout::{LOCK_NAME, SERVICE_NAME, TABLES_NAME};
+use crate::log::layout::{LOCK_NAME, OWN_SNAPSHOTS_NAME};
 use crate::log::{Disk, DiskErrorKind, Identity, KnownAddresses, LogError, RealDisk};
 use crate::metrics::{Counters, names};
 use crate::net::{bind_listener, raise_listener};
@@ -144,8 +145,8 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         let monitor = Monitor::new();
         let http = settings.http.listen.map(|listen| start_http(listen, monitor.clone()));
         let mut node = Self {
-            services: [(service, SERVICE_NAME), (Some(ServicePlan::of_tables()), TABLES_NAME)]
-                .map(|(plan, marker)| Some(ServiceThread::new(plan?, settings.data_dir.join(marker)))),
+            services: [service, Some(ServicePlan::of_tables())]
+                .map(|plan| Some(ServiceThread::new(plan?, settings.data_dir.clone()))),
             known_addresses: KnownAddresses::read(&disk, &settings.data_dir),
             disk,
             settings,
@@ -195,6 +196,14 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             Ok(opened) => opened,
             Err(error) => return self.launch_repair(error, listeners),
         };
+        if self.services[ServiceKind::Program as usize].is_none() {
+            // No service would remove these files, so erased data could stay in them.
+            SnapshotDirectory(settings.data_dir.join(OWN_SNAPSHOTS_NAME)).remove_all().map_err(|error| {
+                NodeFailure::Mismatch(format!(
+                    "cannot remove the snapshots of a service that no longer runs: {error}"
+                ))
+            })?;
+        }
         let last = opened.start.restored.log.last_id().index;
         if let Some(ahead) = opened.start.ahead {
             tracing::info!(

@@ -11,7 +11,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::agent::rings::AgentRole;
 use crate::base::ids::NodeId;
-use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
+use crate::base::settings::{IdleStrategy, ServicePlace, ThreadSettings, ThreadingMode};
 
 /// The thread that runs most agents in `shared` mode.
 pub(super) const NODE: &str = "node";
@@ -43,7 +43,7 @@ impl ThreadPlan {
 /// A core in `threads.cores` that the process can't use.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "threads.cores contains core {wanted}, which this process can't use: {source}. It runs on {own:?} now. Check that the machine \
+    "threads.cores or threads.service contains core {wanted}, which this process can't use: {source}. It runs on {own:?} now. Check that the machine \
      has the core, and that the container or the service may use it"
 )]
 pub struct NoSuchCore {
@@ -72,11 +72,21 @@ impl ThreadSettings {
     #[must_use]
     pub fn resolved_mode(&self, peers: usize) -> ThreadingMode {
         match self.mode {
+            ThreadingMode::Auto if self.service == Some(ServicePlace::Node) => ThreadingMode::Shared,
             // A node has six agents of its own, and a sender and a receiver for each peer.
             ThreadingMode::Auto if self.cores.len() >= 6 + 2 * peers => ThreadingMode::Dedicated,
             ThreadingMode::Auto => ThreadingMode::Shared,
             mode => mode,
         }
+    }
+
+    pub(super) const fn service_core(&self) -> Option<usize> {
+        if let Some(ServicePlace::Core(core)) = self.service { Some(core) } else { None }
+    }
+
+    /// The cores to which the settings pin threads.
+    pub(super) fn list_cores(&self) -> Vec<usize> {
+        self.cores.iter().copied().chain(self.service_core()).collect()
     }
 
     /// The number of threads that don't park when they are idle.
@@ -137,10 +147,17 @@ impl ThreadSettings {
     /// The cores for all threads without a core of their own: those of `allowed` on which no pinned thread spins, if there are any.
     pub(super) fn choose_other_cores(&self, threads: &[ThreadPlan], allowed: CpuSet) -> CpuSet {
         let pinned = threads.iter().filter_map(|thread| Some((thread.idle, thread.core?)));
-        let of_late_peers = self.cores.iter().skip(threads.len()).map(|core| (self.idle, *core));
+        // Peers that join later take the remaining cores.
+        let further = self
+            .cores
+            .iter()
+            .copied()
+            .skip(threads.len())
+            .chain(self.service_core())
+            .map(|core| (self.idle, core));
         let mut others = allowed;
         pinned
-            .chain(of_late_peers)
+            .chain(further)
             .filter(|(idle, _)| *idle != IdleStrategy::Park)
             .for_each(|(_, core)| others.unset(core));
         if others.count() > 0 { others } else { allowed }
@@ -149,7 +166,7 @@ impl ThreadSettings {
     /// Moves the calling thread off the cores on which a node with these peers spins, if it may use others. Threads that it starts later
     /// inherit its cores. Returns them, unless no thread is pinned.
     pub fn leave_spinning_cores(&self, peers: usize, is_secure: bool) -> Option<CpuSet> {
-        if self.cores.is_empty() {
+        if self.list_cores().is_empty() {
             return None;
         }
         let peers: Vec<NodeId> = (1..=peers as u16).map(NodeId).collect();
@@ -221,7 +238,7 @@ mod tests {
     const PEERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 
     fn spinning(mode: ThreadingMode, cores: impl IntoIterator<Item = usize>) -> ThreadSettings {
-        ThreadSettings { mode, cores: cores.into_iter().collect(), idle: IdleStrategy::Spin }
+        ThreadSettings { mode, cores: cores.into_iter().collect(), idle: IdleStrategy::Spin, service: None }
     }
 
     fn cpu_set(cores: &[usize]) -> CpuSet {

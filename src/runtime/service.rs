@@ -1,4 +1,5 @@
-//! The thread of a service, or of the tables. Unlike the threads of agents, it may hang or end without ending the node. It isn't pinned.
+//! The thread of a service, or of the tables. Unlike the threads of agents, it may hang or end without ending the node. By default, it
+//! isn't pinned, and sleeps without work. With `threads.service`, it has a core, or the thread `node` does its work.
 //!
 //! Most clusters have no tables, so their thread starts only at its first wake-up. After a restart of the node's threads, a new
 //! thread first waits for the earlier thread. So two state machines of one service never run together.
@@ -17,28 +18,34 @@ use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::clock::OsClock;
+use super::idle::{IdleState, Step};
+use super::placement::pin_to;
 use crate::agent::rings::control::{CommitTail, Control, Fatal};
 use crate::agent::rings::wake::{Sleeper, WakeHandle, sleep};
 use crate::agent::service::{
-    AllServiceRings, BatcherServiceRings, Marker, Markers, ReaderServiceRings, ServiceLimits, ServicePlan,
-    ServiceRunner, service_rings,
+    AgentWakes, AllServiceRings, DispatcherServiceRings, LocalParts, Marker, Markers, ReaderServiceRings,
+    RunSave, ServiceLimits, ServicePlan, ServiceRunner, SnapshotDirectory, Surroundings, service_rings,
 };
 use crate::base::clock::Clock;
 use crate::base::ids::NodeId;
 use crate::base::service::ServiceKind;
+use crate::base::settings::{IdleStrategy, ServicePlace, ThreadSettings};
+use crate::log::layout::{OWN_SNAPSHOTS_NAME, SERVICE_NAME, TABLES_NAME};
 
 /// A node that stops waits this long for its service.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 /// The longest sleep, in case a wake-up is lost.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
 /// The stack of a main thread, which the program may expect.
-const STACK_BYTES: usize = 8 << 20;
+pub(super) const STACK_BYTES: usize = 8 << 20;
+/// While `node` loads a snapshot, it looks for the next part this often.
+const LOAD_PAUSE: Duration = Duration::from_micros(50);
 
 /// Starts the service each time that the node's threads start. Clones share the thread.
 #[derive(Clone)]
 pub struct ServiceThread {
     plan: ServicePlan,
-    marker: PathBuf,
+    data_dir: PathBuf,
     /// The latest thread of this service. The next start, or `wait_for_end`, takes it.
     thread: Arc<Mutex<Option<Started>>>,
 }
@@ -46,35 +53,79 @@ pub struct ServiceThread {
 struct Started {
     thread: JoinHandle<()>,
     /// Wakes the thread. Unlike the service's [`WakeHandle`], it never starts a thread.
-    unparker: Unparker,
+    unparker: Option<Unparker>,
+}
+
+impl Started {
+    fn wake(self) -> JoinHandle<()> {
+        self.unparker.iter().for_each(Unparker::unpark);
+        self.thread
+    }
+}
+
+/// The node around a service.
+pub(super) struct Host<'a> {
+    pub node: NodeId,
+    pub agents: AgentWakes,
+    pub commit_tail: CommitTail,
+    pub control: &'a Control,
+    pub threads: &'a ThreadSettings,
+    /// The cores for threads that are not pinned.
+    pub other_cores: Option<CpuSet>,
 }
 
 /// The ends of a service's rings that the agents get.
 pub(super) struct AgentEnds {
-    pub name: String,
-    pub of_batcher: BatcherServiceRings,
+    pub of_batcher: LocalParts,
     pub of_reader: ReaderServiceRings,
+    pub of_dispatcher: DispatcherServiceRings,
+    /// The thread `node` must run this.
+    pub inline: Option<InlineService>,
 }
 
+/// Creates the runner, on the thread that then uses it.
+type CreateRunner = Box<dyn FnOnce() -> ServiceRunner + Send>;
+
 impl ServiceThread {
-    /// `marker` is the file that shows at which event a process has ended.
-    pub fn new(plan: ServicePlan, marker: PathBuf) -> Self {
-        Self { plan, marker, thread: Arc::default() }
+    pub fn new(plan: ServicePlan, data_dir: PathBuf) -> Self {
+        Self { plan, data_dir, thread: Arc::default() }
     }
 
-    /// The handles wake the batcher and the reader. Returns their ends of the rings.
-    pub(super) fn start(
-        &self,
-        node: NodeId,
-        batcher: WakeHandle,
-        reader: WakeHandle,
-        commit_tail: CommitTail,
-        control: Control,
-        cores: Option<CpuSet>,
-    ) -> io::Result<AgentEnds> {
+    fn connect(&self, host: Host<'_>, wake: WakeHandle) -> (AgentEnds, CreateRunner) {
+        let AllServiceRings { of_batcher, of_reader, of_dispatcher, of_runner } =
+            service_rings(host.agents, wake, host.commit_tail);
+        let plan = self.plan.clone();
+        let of_batcher =
+            LocalParts { name: plan.name.clone(), version: plan.version.clone(), rings: of_batcher };
+        let marker =
+            self.data_dir.join(if plan.kind == ServiceKind::Program { SERVICE_NAME } else { TABLES_NAME });
+        let snapshots = Arc::new(SnapshotDirectory(self.data_dir.join(OWN_SNAPSHOTS_NAME)));
+        let earlier = self.thread.lock().take();
+        let control = host.control.clone();
+        let create = move || {
+            // The earlier thread must end first: the old and the new state machine may share data of the program.
+            drop(earlier.map(|earlier| earlier.wake().join()));
+            let surroundings = Surroundings {
+                markers: open_markers(&marker),
+                snapshots,
+                run_save: run_save_on(host.other_cores),
+            };
+            ServiceRunner::new(plan, host.node, ServiceLimits::default(), of_runner, surroundings, control)
+        };
+        (AgentEnds { of_batcher, of_reader, of_dispatcher, inline: None }, Box::new(create))
+    }
+
+    pub(super) fn start(&self, host: Host<'_>) -> io::Result<AgentEnds> {
+        let place = host.threads.service.filter(|_| self.plan.kind == ServiceKind::Program);
+        if place == Some(ServicePlace::Node) {
+            // This handle only records a notification, because `node` never sleeps.
+            let wake = WakeHandle::new(|| ());
+            let (ends, create) = self.connect(host, wake.clone());
+            return Ok(AgentEnds { inline: Some(InlineService { create, wake }), ..ends });
+        }
         let parker = Parker::new();
         let unparker = parker.unparker().clone();
-        let for_end = parker.unparker().clone();
+        let for_end = Some(parker.unparker().clone());
         // For the tables, this holds the closure that starts their thread. The first wake-up runs that closure.
         let begin = Arc::<Mutex<Option<Box<dyn FnOnce() + Send>>>>::default();
         let at_first_wake = Arc::clone(&begin);
@@ -82,32 +133,18 @@ impl ServiceThread {
             at_first_wake.lock().take().into_iter().for_each(|begin| begin());
             unparker.unpark();
         });
-        let AllServiceRings { of_batcher, of_reader, of_runner } =
-            service_rings(batcher, reader, wake.clone(), commit_tail);
-
-        let plan = self.plan.clone();
-        let path = self.marker.clone();
-        let earlier = self.thread.lock().take();
-        let first_wake = wake.clone();
+        let core = place.and(host.threads.service_core());
+        let idle = IdleState::new(core.map_or(IdleStrategy::Park, |_| host.threads.idle), true);
+        let other_cores = host.other_cores;
+        let control = host.control.clone();
+        let (ends, create) = self.connect(host, wake.clone());
+        let waiter = Waiter { parker, wake: wake.clone() };
         let own_control = control.clone();
         let run = move || {
-            // This thread may have inherited the core of a pinned thread. If the move fails, only speed suffers.
-            let _ = cores.map(|cores| sched_setaffinity(None, &cores));
-            // The earlier thread must end first: the old and the new state machine may share data of the program.
-            if let Some(Started { thread, unparker }) = earlier {
-                unparker.unpark();
-                drop(thread.join());
-            }
-            let markers = open_markers(&path);
-            let limits = ServiceLimits::default();
-            let runner =
-                ServiceRunner::new(plan, node, limits, of_runner, markers, run_save, control.clone());
-            let mut thread = Loop { runner, waiter: Waiter { parker, wake }, control };
-            while !thread.control.is_stopped() {
-                if !thread.look() {
-                    sleep(&mut thread);
-                }
-            }
+            // This thread may have inherited the core of a pinned thread. If a move fails, only speed suffers.
+            let _ = other_cores.map(|cores| sched_setaffinity(None, &cores));
+            let _ = core.map(pin_to);
+            Loop { runner: create(), waiter, control: own_control }.run(idle);
         };
 
         if self.plan.kind == ServiceKind::Program {
@@ -116,34 +153,81 @@ impl ServiceThread {
             // Most clusters have no tables. The batcher wakes them first when they have begun.
             let thread = Arc::clone(&self.thread);
             *begin.lock() =
-                Some(Box::new(move || match (!own_control.is_stopped()).then(|| spawn("tables", run)) {
+                Some(Box::new(move || match (!control.is_stopped()).then(|| spawn("tables", run)) {
                     Some(Ok(started)) => {
                         *thread.lock() = Some(Started { thread: started, unparker: for_end })
                     }
-                    Some(Err(error)) => own_control
+                    Some(Err(error)) => control
                         .fail(Fatal::Unknown(format!("cannot start the thread of the tables: {error}"))),
                     None => {}
                 }));
             // A handle runs its closure only for a sleeper, so the thread that doesn't exist yet must count as asleep.
-            first_wake.announce_sleep();
+            wake.announce_sleep();
         }
-        Ok(AgentEnds { name: self.plan.name.clone(), of_batcher, of_reader })
+        Ok(ends)
+    }
+
+    /// Waits for the thread `node`, which has run this service. If the service hangs, the next start waits for it.
+    pub(super) fn wait_for_node(&self, thread: JoinHandle<()>) -> Option<JoinHandle<()>> {
+        if has_finished_in_time(&thread) {
+            return Some(thread);
+        }
+        *self.thread.lock() = Some(Started { thread, unparker: None });
+        None
     }
 
     /// Call this after the node's threads have ended.
     pub fn wait_for_end(&self) {
-        let Some(Started { thread, unparker }) = self.thread.lock().take() else { return };
-        unparker.unpark();
-        let started = Instant::now();
-        while !thread.is_finished() && started.elapsed() < STOP_LIMIT {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        if !thread.is_finished() {
+        let Some(thread) = self.thread.lock().take().map(Started::wake) else { return };
+        if !has_finished_in_time(&thread) {
             tracing::warn!(
                 "the {} has not returned within {STOP_LIMIT:?}; the node stops without it",
                 self.plan.kind.noun()
             );
         }
+    }
+}
+
+fn has_finished_in_time(thread: &JoinHandle<()>) -> bool {
+    let started = Instant::now();
+    while !thread.is_finished() && started.elapsed() < STOP_LIMIT {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    thread.is_finished()
+}
+
+/// A service for the thread `node`, before that thread runs.
+pub(super) struct InlineService {
+    create: CreateRunner,
+    wake: WakeHandle,
+}
+
+impl InlineService {
+    /// Call this on the thread `node`.
+    pub(super) fn start(self) -> InlineRunner {
+        self.wake.claim();
+        InlineRunner { runner: (self.create)(), wake: self.wake, has_worked: true, deadline_ns: None }
+    }
+}
+
+pub(super) struct InlineRunner {
+    runner: ServiceRunner,
+    wake: WakeHandle,
+    has_worked: bool,
+    deadline_ns: Option<u64>,
+}
+
+impl InlineRunner {
+    /// After `true`, a step must follow.
+    pub(super) fn take_due(&self) -> bool {
+        self.wake.take_notification()
+            || self.has_worked
+            || self.deadline_ns.is_some_and(|at_ns| at_ns <= OsClock.now_ns())
+    }
+
+    pub(super) fn step(&mut self, now_ns: u64) {
+        self.has_worked = self.runner.step(now_ns, &mut || std::thread::sleep(LOAD_PAUSE)) > 0;
+        self.deadline_ns = if self.has_worked { None } else { self.runner.next_deadline_ns() };
     }
 }
 
@@ -161,8 +245,15 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHand
     std::thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(run)
 }
 
-fn run_save(write: Box<dyn FnOnce() + Send>) -> io::Result<()> {
-    spawn("service-save", write).map(drop)
+/// The thread of a save must not inherit the core of a spinning service.
+fn run_save_on(cores: Option<CpuSet>) -> RunSave {
+    Box::new(move |write| {
+        let run = move || {
+            let _ = cores.map(|cores| sched_setaffinity(None, &cores));
+            write();
+        };
+        spawn("service-save", run).map(drop)
+    })
 }
 
 struct Waiter {
@@ -188,6 +279,21 @@ struct Loop {
     runner: ServiceRunner,
     waiter: Waiter,
     control: Control,
+}
+
+impl Loop {
+    fn run(mut self, mut idle: IdleState) {
+        while !self.control.is_stopped() {
+            let has_worked = self.look();
+            let now_ns = OsClock.now_ns();
+            idle.note_turn(has_worked, now_ns);
+            match idle.next_step(now_ns) {
+                _ if has_worked => {}
+                Step::Again | Step::Yield => std::hint::spin_loop(),
+                Step::Sleep => _ = sleep(&mut self),
+            }
+        }
+    }
 }
 
 impl Sleeper for Loop {

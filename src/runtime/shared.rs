@@ -2,14 +2,15 @@
 //!
 //! Passing an entry to `log-writer` costs two wake-ups, and a write to the page cache is shorter than one. So `node` writes entries itself
 //! where that is faster (decision 0024). It can't always do that, because its other agents wait during a write. [`InlinePolicy`] says when
-//! `node` may write, and [`Takeover`] lets `log-writer` run the agents of `node` while such a write hangs. This file only runs the agents;
-//! `topology.rs` creates the threads.
+//! `node` may write, and [`Takeover`] lets `log-writer` run the agents of `node` while such a write hangs. The same protects the agents from a
+//! slow service, if `node` runs that too. This file only runs the agents; `topology.rs` creates the threads.
 
 use std::cell::Cell;
 use std::sync::Arc;
 
 use super::clock::OsClock;
 use super::runner::Runner;
+use super::service::InlineService;
 use super::takeover::Takeover;
 use crate::agent::Agent;
 use crate::agent::log_writer::LogWriter;
@@ -72,21 +73,29 @@ pub(super) fn share_writer<D: Disk + 'static>(
     node: SharingThread<Runner>,
     writer: SharingThread<LogWriter<D, OsClock>>,
     commands: WakeHandle,
+    service: Option<InlineService>,
     counters: &Counters,
 ) -> (impl FnOnce() + Send + use<D>, impl Agent + Send + use<D>) {
     let policy = InlinePolicy::new(writer.work.durability(), node.idle, writer.idle);
     let is_spinning = node.idle == IdleStrategy::Spin;
-    let shared = Arc::new(Takeover::new((node.work, node.wake), (writer.work, writer.wake), is_spinning));
+    let shared = Takeover::new((node.work, node.wake), (writer.work, writer.wake), is_spinning);
+    let shared = Arc::new(if service.is_some() { shared.with_service() } else { shared });
     let takeovers = counters.register("log_writer_takeovers");
     let agent = WriterThread { shared: Arc::clone(&shared), takeovers, deadline_ns: None, is_stalled: false };
-    (move || run_node(&shared, &commands, policy), agent)
+    (move || run_node(&shared, &commands, policy, service), agent)
 }
 
-fn run_node<D: Disk>(shared: &Shared<D>, commands: &WakeHandle, policy: InlinePolicy) {
+fn run_node<D: Disk>(
+    shared: &Shared<D>,
+    commands: &WakeHandle,
+    policy: InlinePolicy,
+    service: Option<InlineService>,
+) {
+    let mut service = service.map(|service| shared.run_service(OsClock.now_ns(), || service.start()));
     commands.claim();
     shared.with_agents(|runner| runner.claim_agents());
     let has_entries_in_tail = Cell::new(false);
-    let mut wants_to_write = |idle_ns: u64| {
+    let wants_to_write = |idle_ns: u64| {
         let has_commands = commands.take_notification();
         let may_write = if idle_ns >= WAIT_MIN_NS { policy.when_idle } else { policy.when_busy };
         if has_commands && !may_write {
@@ -94,8 +103,26 @@ fn run_node<D: Disk>(shared: &Shared<D>, commands: &WakeHandle, policy: InlinePo
         }
         (has_commands && may_write) || (has_entries_in_tail.get() && idle_ns >= LATER_WRITE_AFTER_NS)
     };
-    // `Some(true)`: commands wait for the log writer. `Some(false)`: the node stops. `None`: the other thread has panicked.
-    while shared.with_agents(|runner| runner.run_until(&mut wants_to_write)) == Some(true) {
+    loop {
+        let mut is_write_due = false;
+        let mut is_step_due = false;
+        let mut should_end = |idle_ns| {
+            is_write_due |= wants_to_write(idle_ns);
+            is_step_due |= service.as_ref().is_some_and(|service| service.take_due());
+            is_write_due || is_step_due
+        };
+        // `Some(false)`: the node stops. `None`: the other thread has panicked.
+        if shared.with_agents(|runner| runner.run_until(&mut should_end)) != Some(true) {
+            return;
+        }
+        // The service goes first, because a write can include a flush.
+        if let Some(service) = service.as_mut().filter(|_| is_step_due) {
+            let now_ns = OsClock.now_ns();
+            shared.run_service(now_ns, || service.step(now_ns));
+        }
+        if !is_write_due {
+            continue;
+        }
         let now_ns = OsClock.now_ns();
         let write = |writer: &mut LogWriter<D, OsClock>| {
             let is_turn_due = writer.write_inline(policy.bytes_max, now_ns);
@@ -134,7 +161,11 @@ impl<D: Disk> Agent for WriterThread<D> {
             |runner| {
                 self.takeovers.increment();
                 has_taken_over = true;
-                runner.run_until(&mut |_| self.shared.is_node_back());
+                runner.run_until(&mut |_| {
+                    // If the service holds up `node`, nobody else writes.
+                    self.shared.try_with_writer(|writer| _ = writer.do_work(OsClock.now_ns(), &[]));
+                    self.shared.is_node_back()
+                });
             },
         );
         // While this thread watches `node`, it ignores the writer's deadline, which each write of `node` postpones.

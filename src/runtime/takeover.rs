@@ -4,6 +4,8 @@
 //! wake-up for each write would cost what the write saves. So `log-writer` watches with a timer, and `node` writes only while
 //! that timer runs.
 //!
+//! `node` releases its agents in the same way when it runs the program's service.
+//!
 //! A panic poisons the lock that its thread holds, so the other thread never uses a half-changed state.
 
 use crate::agent::rings::wake::WakeHandle;
@@ -26,13 +28,14 @@ struct Watched<W> {
 pub(super) struct Takeover<A, W> {
     agents: Mutex<A>,
     writer: Mutex<Watched<W>>,
-    /// Since when `node` writes. The locks order all other data.
+    /// Since when `node` writes, or runs the service. The locks order all other data.
     writing_since_ns: AtomicU64,
     /// Wakes the thread that has the agents.
     wake_agents: WakeHandle,
     wake_writer: WakeHandle,
     /// How long `log-writer` watches after a write of `node`.
     watch_ns: u64,
+    has_service: bool,
 }
 
 impl<A, W> Takeover<A, W> {
@@ -49,6 +52,28 @@ impl<A, W> Takeover<A, W> {
             wake_agents,
             wake_writer,
             watch_ns: if is_spinning { u64::MAX } else { WATCH_EVERY_NS },
+            has_service: false,
+        }
+    }
+
+    /// `node` runs a service, so `log-writer` watches from its start. Both must spin while they run the agents.
+    pub(super) fn with_service(self) -> Self {
+        self.writer.lock().into_iter().for_each(|mut watched| watched.wanted_until_ns = u64::MAX);
+        Self { has_service: true, ..self }
+    }
+
+    /// For `node`, outside of [`Self::with_agents`].
+    pub(super) fn run_service<T>(&self, now_ns: u64, step: impl FnOnce() -> T) -> T {
+        self.writing_since_ns.store(now_ns, Ordering::Relaxed);
+        let result = step();
+        self.writing_since_ns.store(NOT_WRITING, Ordering::Relaxed);
+        result
+    }
+
+    /// For `log-writer`, while it runs the agents. Does nothing if `node` holds the writer.
+    pub(super) fn try_with_writer(&self, run: impl FnOnce(&mut W)) {
+        if let Ok(mut watched) = self.writer.try_lock() {
+            run(&mut watched.writer);
         }
     }
 
@@ -101,9 +126,11 @@ impl<A, W> Takeover<A, W> {
         if let Ok(mut watched) = self.writer.try_lock() {
             watched.is_watched = now_ns < watched.wanted_until_ns;
             run_writer(&mut watched.writer);
-            return watched.is_watched.then_some(now_ns + WATCH_EVERY_NS);
+            if !self.has_service {
+                return watched.is_watched.then_some(now_ns + WATCH_EVERY_NS);
+            }
         }
-        // `node` holds the writer. If it is not writing, `NOT_WRITING` makes this difference zero.
+        // If `node` has its agents, `NOT_WRITING` makes this difference zero.
         if now_ns.saturating_sub(self.writing_since_ns.load(Ordering::Relaxed)) >= TAKE_OVER_AFTER_NS
             && let Ok(mut agents) = self.agents.try_lock()
         {

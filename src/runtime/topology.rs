@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use super::clock::OsClock;
 use super::heap::reserve_heap;
 use super::placement::{NODE, NoSuchCore, ThreadPlan, check_cores, log_threads, pin_to, shorten_time_slice};
 use super::runner::Runner;
-use super::service::ServiceThread;
+use super::service::{Host, InlineService, STACK_BYTES, ServiceThread};
 use super::shared::{SharingThread, share_writer};
 use super::syncs::create_syncer;
 use crate::agent::Agent;
@@ -32,14 +32,16 @@ use crate::agent::log_writer::LogWriter;
 use crate::agent::peer_sender::PeerSender;
 use crate::agent::reader::Reader;
 use crate::agent::repair::{RepairAgent, RepairSettings};
-use crate::agent::rings::control::{Control, Fatal};
+use crate::agent::rings::control::{CommitTail, Control, Fatal};
 use crate::agent::rings::ring::{RingSender, WakeHandle};
 use crate::agent::rings::{
     AgentRole, BatcherPeerRings, BatcherRings, LogWriterRings, NodeRings, PEERS_MAX, ReaderRings,
     ReceiverRings, SenderRings, make_rings, peer_rings,
 };
+use crate::agent::service::{AgentWakes, DispatcherServiceRings, LocalParts, ReaderServiceRings};
 use crate::archive::{Archive, ArchiveLimits};
 use crate::base::ids::{GroupId, NodeId};
+use crate::base::service::ServiceKind;
 use crate::base::settings::{IdleStrategy, ThreadSettings};
 use crate::entry::Durability;
 use crate::log::{Disk, ListLimits, LogRepair, LogStore};
@@ -104,6 +106,8 @@ struct Threads {
     other_cores: Option<CpuSet>,
     wakes: Arc<Mutex<Vec<WakeHandle>>>,
     running: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    /// The service that the thread `node` runs.
+    service_on_node: Arc<OnceLock<ServiceThread>>,
 }
 
 /// The code of a thread.
@@ -177,7 +181,12 @@ impl Plan {
 
     /// Adds the log writer, which must be the last agent. In `shared` mode this removes `node` from `threads`, so the indexes in `place`
     /// become invalid.
-    fn add_log_writer<D: Disk + 'static>(&mut self, writer: LogWriter<D, OsClock>, counters: &Counters) {
+    fn add_log_writer<D: Disk + 'static>(
+        &mut self,
+        writer: LogWriter<D, OsClock>,
+        service: Option<InlineService>,
+        counters: &Counters,
+    ) {
         let Some(commands) = self.commands.take() else {
             return self.add_agent(AgentRole::LogWriter, writer);
         };
@@ -187,7 +196,7 @@ impl Plan {
         let wake = self.place[&AgentRole::LogWriter].wake.clone();
         let node = SharingThread { wake: runner.wake().clone(), work: runner, idle: thread.idle };
         let writer = SharingThread { wake: wake.clone(), work: writer, idle: writer_thread.idle };
-        let (node, agent) = share_writer(node, writer, commands, counters);
+        let (node, agent) = share_writer(node, writer, commands, service, counters);
         log_writer.add_agent(Box::new(agent), wake);
         self.node = Some((thread, Box::new(node)));
     }
@@ -228,7 +237,8 @@ impl NodeThreads {
         control: Control,
         place: impl FnOnce(&mut Plan, NodeRings<MioStream, D::File>, &Threads, &Counters) -> io::Result<()>,
     ) -> Result<Self, StartError> {
-        let allowed = if threading.cores.is_empty() { None } else { Some(check_cores(&threading.cores)??) };
+        let cores = threading.list_cores();
+        let allowed = if cores.is_empty() { None } else { Some(check_cores(&cores)??) };
         let planned = threading.plan_threads(peers, is_secure);
         log_threads(&planned);
         let counters = Counters::new();
@@ -239,6 +249,7 @@ impl NodeThreads {
             other_cores: allowed.map(|allowed| threading.choose_other_cores(&planned, allowed)),
             wakes: Arc::default(),
             running: Arc::default(),
+            service_on_node: Arc::default(),
         };
         let mut plan = Plan::new(planned, &threads)?;
         let rings = make_rings::<MioStream, D::File>(peers, |role| plan.wake_handle(role), &counters);
@@ -315,7 +326,11 @@ impl Threads {
 
     fn spawn(&self, plan: ThreadPlan, body: Body) -> io::Result<()> {
         let threads = self.clone();
-        let thread = std::thread::Builder::new().name(plan.name.clone()).spawn(move || {
+        let mut builder = std::thread::Builder::new().name(plan.name.clone());
+        if self.find_service_on(Some(&plan.name)).is_some() {
+            builder = builder.stack_size(STACK_BYTES);
+        }
+        let thread = builder.spawn(move || {
             threads.place(&plan);
             // While this block exists, the C library can't shrink the prepared heap.
             let _heap = (plan.idle != IdleStrategy::Park).then(|| reserve_heap(&plan.roles));
@@ -328,11 +343,19 @@ impl Threads {
         Ok(())
     }
 
+    fn find_service_on(&self, thread: Option<&str>) -> Option<&ServiceThread> {
+        self.service_on_node.get().filter(|_| thread == Some(NODE))
+    }
+
     /// Waits for all threads. One of them may still start another one.
     fn join(&self) {
         loop {
             let Some(thread) = self.running.lock().pop() else { return };
-            if thread.join().is_err() {
+            let thread = match self.find_service_on(thread.thread().name()) {
+                Some(service) => service.wait_for_node(thread),
+                None => Some(thread),
+            };
+            if thread.is_some_and(|thread| thread.join().is_err()) {
                 self.control.fail(Fatal::Divergence(
                     "a thread panicked; see the log message before this one".to_owned(),
                 ));
@@ -399,6 +422,7 @@ struct CommonParts {
     conductor: ConductorSettings,
     pins: Pins,
     listeners: Listeners,
+    replies: Option<DispatcherServiceRings>,
 }
 
 /// The rings of the two agents that use the disk.
@@ -419,7 +443,7 @@ fn place_common_agents<D: Disk + 'static>(
     counters: &Counters,
     core: impl FnOnce(&mut Plan, BatcherRings),
 ) -> io::Result<DiskRings<D::File>> {
-    let CommonParts { conductor, pins, listeners } = common;
+    let CommonParts { conductor, pins, listeners, replies } = common;
     let group = conductor.group;
     let server_info = ServerInfo {
         node_id: conductor.node_id,
@@ -434,7 +458,7 @@ fn place_common_agents<D: Disk + 'static>(
     let net = plan.runner(AgentRole::Dispatcher).create_network()?;
     let limits = DispatcherLimits::default();
     let dispatcher = Dispatcher::new(net, server_info.clone(), limits, rings.dispatcher, counters.clone());
-    plan.add_agent(AgentRole::Dispatcher, dispatcher);
+    plan.add_agent(AgentRole::Dispatcher, dispatcher.with_service(replies));
     core(plan, rings.batcher);
     for sender in rings.senders {
         place_sender(plan, group, sender, counters)?;
@@ -456,6 +480,52 @@ fn place_common_agents<D: Disk + 'static>(
     Ok(DiskRings { writer: rings.log_writer, reader: rings.reader })
 }
 
+/// The agents' ends of the rings. The index is the kind of service.
+#[derive(Default)]
+struct StartedServices {
+    of_batcher: [Option<LocalParts>; 2],
+    of_reader: [Option<ReaderServiceRings>; 2],
+    replies: Option<DispatcherServiceRings>,
+    inline: Option<InlineService>,
+}
+
+fn start_services(
+    services: &[Option<ServiceThread>; 2],
+    node: NodeId,
+    commit_tail: &CommitTail,
+    plan: &Plan,
+    threads: &Threads,
+) -> io::Result<StartedServices> {
+    let mut started = StartedServices::default();
+    for kind in ServiceKind::ALL {
+        let Some(service) = &services[kind as usize] else { continue };
+        let agents = AgentWakes {
+            batcher: plan.wake_handle(AgentRole::Batcher),
+            reader: plan.wake_handle(AgentRole::Reader),
+            dispatcher: plan.wake_handle(AgentRole::Dispatcher),
+        };
+        let Threads { control, settings, other_cores, .. } = threads;
+        let ends = service.start(Host {
+            node,
+            agents,
+            commit_tail: commit_tail.clone(),
+            control,
+            threads: settings,
+            other_cores: *other_cores,
+        })?;
+        started.of_batcher[kind as usize] = Some(ends.of_batcher);
+        started.of_reader[kind as usize] = Some(ends.of_reader);
+        if ends.inline.is_some() {
+            threads.service_on_node.get_or_init(|| service.clone());
+        }
+        if kind == ServiceKind::Program {
+            started.replies = Some(ends.of_dispatcher);
+            started.inline = ends.inline;
+        }
+    }
+    Ok(started)
+}
+
 fn place_agents<D: Disk + Clone + 'static>(
     plan: &mut Plan,
     parts: NodeParts<D>,
@@ -465,24 +535,9 @@ fn place_agents<D: Disk + Clone + 'static>(
 ) -> io::Result<()> {
     let NodeParts { conductor, pins, listeners, batcher, start, .. } = parts;
     let control = &threads.control;
-    let common = CommonParts { conductor, pins, listeners };
-    let commit_tail = rings.batcher.commit_tail.clone();
-    let mut services = [None, None];
-    let mut reads = [None, None];
-    for (place, service) in parts.services.iter().enumerate() {
-        let Some(service) = service else { continue };
-        let ends = service.start(
-            batcher.node_id,
-            plan.wake_handle(AgentRole::Batcher),
-            plan.wake_handle(AgentRole::Reader),
-            commit_tail.clone(),
-            control.clone(),
-            threads.other_cores,
-        )?;
-        services[place] = Some((ends.name, ends.of_batcher));
-        reads[place] = Some(ends.of_reader);
-    }
-
+    let StartedServices { of_batcher: services, of_reader: reads, replies, inline } =
+        start_services(&parts.services, batcher.node_id, &rings.batcher.commit_tail, plan, threads)?;
+    let common = CommonParts { conductor, pins, listeners, replies };
     let DiskRings { writer, reader } =
         place_common_agents::<D>(plan, common, rings, threads, counters, |plan, rings| {
             let batcher = Batcher::new(batcher, start, OsClock, rings, control.clone(), counters);
@@ -515,7 +570,7 @@ fn place_agents<D: Disk + Clone + 'static>(
     }
     let reader = Reader::new(lists, archive, run_sync, OsClock, reader, control.clone(), counters);
     plan.add_agent(AgentRole::Reader, reader.with_services(reads));
-    plan.add_log_writer(writer, counters);
+    plan.add_log_writer(writer, inline, counters);
     Ok(())
 }
 
@@ -528,7 +583,7 @@ fn place_repair_agents<D: Disk + 'static>(
 ) -> io::Result<()> {
     let RepairParts { repair, log_repair, conductor, listeners, .. } = parts;
     let control = &threads.control;
-    let common = CommonParts { conductor, pins: repair.pins.clone(), listeners };
+    let common = CommonParts { conductor, pins: repair.pins.clone(), listeners, replies: None };
     let place = |plan: &mut Plan, rings| {
         let repair = RepairAgent::new(repair, log_repair, rings, control.clone(), counters);
         plan.add_agent(AgentRole::Batcher, repair);

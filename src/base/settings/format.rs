@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use super::Token;
+use super::types::ServicePlace;
 use crate::base::text::shown;
 use crate::base::units::{duration_text, parse_duration_ns, parse_size_bytes, size_text};
 
@@ -301,6 +302,27 @@ impl Format<Vec<usize>> for Cores {
 
     fn write(&self, value: &Vec<usize>) -> String {
         format!("{value:?}")
+    }
+}
+
+/// A core's number, or `"node"`.
+pub struct CoreOrNode;
+
+impl Format<ServicePlace> for CoreOrNode {
+    fn read(&self, value: &RawValue) -> Result<ServicePlace, String> {
+        if value.text() == Ok("node") {
+            return Ok(ServicePlace::Node);
+        }
+        let core = Integer(0..=CORE_MAX as u64).read(value);
+        core.map(ServicePlace::Core)
+            .map_err(|_| value.is_not(&format!("a core number (0 to {CORE_MAX}) or \"node\"")))
+    }
+
+    fn write(&self, value: &ServicePlace) -> String {
+        match value {
+            ServicePlace::Core(core) => core.to_string(),
+            ServicePlace::Node => quoted("node"),
+        }
     }
 }
 

@@ -14,9 +14,13 @@ use std::path::PathBuf;
 
 pub use self::define::{Row, Section, rows};
 use self::define::{row, settings};
-use self::format::{Cores, Duration, FilePath, ListenAddress, Name, OneOf, Optional, Secret, TrueOrFalse};
+use self::format::{
+    CoreOrNode, Cores, Duration, FilePath, ListenAddress, Name, OneOf, Optional, Secret, TrueOrFalse,
+};
 pub use self::format::{Format, Integer, RawValue, Size, check_port, parse_core_range};
-pub use self::types::{Durability, IdleStrategy, LogFormat, NodeAddresses, ThreadingMode, Token};
+pub use self::types::{
+    Durability, IdleStrategy, LogFormat, NodeAddresses, ServicePlace, ThreadingMode, Token,
+};
 use super::clock::{NS_PER_MS, NS_PER_S};
 use super::ids::NodeId;
 use super::limits::{
@@ -132,6 +136,8 @@ settings! {
                 ("spin", IdleStrategy::Spin),
             ]),
             "idle threads sleep (\"park\") or spin (\"spin\"); with \"backoff\" they spin, then sleep";
+        "service" service: Option<ServicePlace> = None, Optional(CoreOrNode), example "node",
+            "a core on which the service idles like that, or \"node\": the spinning node's thread runs it; default: its thread sleeps";
     }
 
     [limits] LimitSettings, "" {

@@ -100,3 +100,12 @@ pub enum IdleStrategy {
     /// Never sleep. Has the lowest latency, but keeps a core busy.
     Spin,
 }
+
+/// Where a program's service runs, if not on a thread that sleeps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ServicePlace {
+    /// Its thread is pinned to this core, and idles like the node's threads.
+    Core(usize),
+    /// The thread `node` runs it between its turns.
+    Node,
+}

@@ -163,7 +163,7 @@ mod tests {
         for mode in [ThreadingMode::Auto, ThreadingMode::Shared, ThreadingMode::Dedicated] {
             for idle in [IdleStrategy::Park, IdleStrategy::Backoff, IdleStrategy::Spin] {
                 for (peers, cores) in [(0, 1), (0, 2), (0, 3), (2, 1), (2, 20)] {
-                    let mut threads = ThreadSettings { mode, idle, cores: Vec::new() };
+                    let mut threads = ThreadSettings { mode, idle, cores: Vec::new(), service: None };
                     threads.cores = (0..count_pinned(&threads, peers, cores)).collect();
                     assert_eq!(threads.count_spinning(peers), threads.cores.len(), "{threads:?}");
                 }

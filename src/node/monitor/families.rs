@@ -358,8 +358,18 @@ pub static FAMILIES: &[Family] = &[
     gauge(
         "service_condition",
         "0: no service; 1: waits for its name; 2: loads its state; 3: runs; 4: waits for its outputs; 5: is behind; 6: lacks its \
-         state; 7: has stopped; 8: its name is refused",
+         state; 7: has stopped; 8: its name is refused; 9: was outvoted, and waits for a snapshot",
         Source::Counter(names::SERVICE_CONDITION, 1.0),
+    ),
+    gauge(
+        "service_agreement",
+        "The last comparison of the states. 0: none; 1: a majority agrees; 2: the bytes differ, and there is no hash; 3: the hashes differ",
+        Source::Counter(names::SERVICE_AGREEMENT, 1.0),
+    ),
+    gauge(
+        "service_outvoted",
+        "1 if a majority has had another state than this node's service in the last ten minutes",
+        Source::Counter(names::SERVICE_WAS_OUTVOTED, 1.0),
     ),
     gauge(
         "service_offset",

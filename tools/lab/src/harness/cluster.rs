@@ -576,7 +576,8 @@ fn prepare(
     settings.log.durability = plan.durability;
     settings.log.retention_bytes = plan.retention_bytes;
     settings.log.retention_age_ns = plan.retention_age_ns;
-    settings.threads = ThreadSettings { mode: plan.threads, cores: plan.cores.clone(), idle: plan.idle };
+    settings.threads =
+        ThreadSettings { mode: plan.threads, cores: plan.cores.clone(), idle: plan.idle, service: None };
     if let Some(bytes) = plan.segment_bytes {
         settings.log.segment_bytes = bytes;
     }
