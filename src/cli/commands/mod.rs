@@ -21,6 +21,7 @@ mod node;
 mod producer;
 mod publish;
 mod query;
+mod service;
 mod status;
 mod subscribe;
 mod table;
@@ -52,6 +53,7 @@ use self::node::RunOptions;
 use self::producer::ProducerCommand;
 use self::publish::PublishOptions;
 use self::query::QueryOptions;
+use self::service::ServiceCommand;
 use self::status::StatusOptions;
 use self::subscribe::SubscribeOptions;
 use self::table::TableCommand;
@@ -118,6 +120,11 @@ pub enum Command {
     Kafka(KafkaOptions),
     /// Transfer leadership to another node
     Transfer(TransferOptions),
+    /// Take a snapshot of the service that the nodes run
+    Service {
+        #[command(subcommand)]
+        command: ServiceCommand,
+    },
     /// Show or change the members of the cluster
     Member {
         #[command(subcommand)]
@@ -201,6 +208,7 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
         Command::Web(options) => super::web::run(&options),
         Command::Kafka(options) => kafka::run(&options),
         Command::Transfer(options) => transfer::run(&options),
+        Command::Service { command } => service::run(&command),
         Command::Member { command } => member::run(&command),
         Command::Topic { command } => topic::run(&command),
         Command::Producer { command } => producer::run(&command),

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Args;
 
@@ -13,7 +14,7 @@ use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::health::consumers::ConsumerSummary;
 use crate::cli::health::problems::{Problem, find_problems, storage, write_problem};
 use crate::cli::health::report::status_json;
-use crate::cli::health::service::{describe_services, require_service};
+use crate::cli::health::service::{can_compare_states, describe_services, require_service};
 use crate::cli::health::standbys::{describe_standbys, role_of};
 use crate::cli::health::tables::require_tables;
 use crate::cli::health::{ANSWER_TIMEOUT, Row, checksum_text, counter, last_jump, no_answer, slowest};
@@ -21,6 +22,9 @@ use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::output;
 use crate::metrics::names;
 use crate::{Cluster, Error, Member, NodeStatus};
+
+/// After this time, `--check-service` relies on the last comparison.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
 pub struct StatusOptions {
@@ -32,7 +36,7 @@ pub struct StatusOptions {
     /// Also show the slowest events of the last one to two minutes, and what they waited for
     #[arg(long)]
     pub slowest: bool,
-    /// Exit with code 1 unless the service works on all these nodes. For upgrades, not for readiness probes
+    /// Exit with code 1 unless the service works on all these nodes, and their states agree. For upgrades, not for readiness probes
     #[arg(long)]
     pub check_service: bool,
     /// Exit with code 1 until all these nodes have loaded their tables, if the cluster has any. For upgrades
@@ -46,7 +50,13 @@ pub struct StatusOptions {
 /// Queries all nodes in parallel and prints the result. Fails if the cluster cannot commit.
 pub fn run(options: &StatusOptions) -> Outcome {
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet status", ANSWER_TIMEOUT)?;
-    let rows = cluster.status_by_name()?;
+    let mut rows = cluster.status_by_name()?;
+    if options.check_service && can_compare_states(&rows) && require_service(&rows).is_ok() {
+        if let Err(error) = cluster.clone().with_timeout(COMPARISON_TIMEOUT).compare_states() {
+            output::print_stderr(format!("warning: the service's states were not compared now: {error}"));
+        }
+        rows = cluster.status_by_name()?;
+    }
     let problems = find_problems(&rows);
     let slowest = options.slowest.then(|| cluster.latency().map(|latency| latency.slowest));
     if options.json {

@@ -9,9 +9,11 @@ use super::{Finding, Row, counter, finding};
 use crate::NodeStatus;
 use crate::base::clock::NS_PER_S;
 use crate::base::document::Document;
-use crate::base::service::ServiceCondition;
+use crate::base::service::{Agreement, ServiceCondition};
+use crate::base::text::shown;
 use crate::base::units::{counted, duration_text, size_text};
 use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::entry::COMPARISONS_SINCE;
 use crate::metrics::{join_text, names};
 
 const PAGE: &str = "service-does-not-work.md";
@@ -22,6 +24,17 @@ pub(super) const FREE_STATES_MIN: u64 = 3;
 
 fn condition_of(status: &NodeStatus) -> ServiceCondition {
     ServiceCondition::from_code(counter(status, names::SERVICE_CONDITION)).unwrap_or_default()
+}
+
+fn agreement_of(status: &NodeStatus) -> Agreement {
+    Agreement::from_code(counter(status, names::SERVICE_AGREEMENT))
+}
+
+/// Whether the cluster has a service, and each node can compare its state.
+pub fn can_compare_states(rows: &[Row]) -> bool {
+    let nodes = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
+    nodes().any(|status| condition_of(status).has_state())
+        && nodes().all(|status| counter(status, names::CLUSTER_VERSION) >= COMPARISONS_SINCE.into())
 }
 
 /// A text that the node has encoded in its counters. `None` if the text is empty, or the node hides it from this client.
@@ -41,7 +54,10 @@ fn reason_of(status: &NodeStatus) -> Option<String> {
 
 /// `all` are the nodes that have answered.
 pub(super) fn check_service(status: &NodeStatus, all: &[&NodeStatus]) -> Vec<Finding> {
-    [check_work(status, all), check_save(status), check_space(status)].into_iter().flatten().collect()
+    [check_work(status, all).or_else(|| check_agreement(status)), check_save(status), check_space(status)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// For `--check-service`: fails unless the service works on each of these nodes.
@@ -49,7 +65,9 @@ pub fn require_service(rows: &[Row]) -> Result<(), Failure> {
     let all: Vec<_> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
     let explain = |(server, row): &Row| {
         let Ok(status) = row else { return Some(format!("{server}: no answer")) };
-        let problem = check_work(status, &all).or_else(|| check_failed_save(status));
+        let problem = check_work(status, &all)
+            .or_else(|| check_agreement(status))
+            .or_else(|| check_failed_save(status));
         let note = match (problem, condition_of(status)) {
             (Some(problem), _) => problem.note,
             (None, ServiceCondition::None) => "it runs no service".to_owned(),
@@ -70,6 +88,18 @@ pub fn require_service(rows: &[Row]) -> Result<(), Failure> {
         Document("playbooks/service-does-not-work.md")
     );
     if notes.is_empty() { Ok(()) } else { Err(Failure::new(FAILED, line)) }
+}
+
+const SAME_PROGRAM: &str = "Run the same deterministic program on all nodes";
+
+fn check_agreement(status: &NodeStatus) -> Option<Finding> {
+    if counter(status, names::SERVICE_WAS_OUTVOTED) > 0 {
+        let advice = format!("It has loaded the majority's state. {SAME_PROGRAM}");
+        return Some(finding("the service was outvoted in the last ten minutes", advice, PAGE));
+    }
+    let advice = "No snapshot counts, so the log grows. Start all nodes, or choose a state with `tercet service snapshot --trust`";
+    (agreement_of(status) == Agreement::Split)
+        .then(|| finding("no majority has the same state of the service", advice, PAGE))
 }
 
 fn check_save(status: &NodeStatus) -> Option<Finding> {
@@ -126,6 +156,10 @@ fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
             "the log lacks the state of the service".to_owned(),
             "It continues when the service of another node has saved the next one".to_owned(),
         ),
+        ServiceCondition::Outvoted => (
+            "the service was outvoted: a majority has another state".to_owned(),
+            format!("It continues with their next snapshot. {SAME_PROGRAM}"),
+        ),
         // The node knows no stored state of a service, so it needs to run none.
         ServiceCondition::None if counter(status, names::SERVICE_SAVED_AT) == 0 => return None,
         ServiceCondition::None if all.iter().any(has_service) => {
@@ -158,9 +192,17 @@ pub fn describe_services(rows: &[Row]) -> Vec<String> {
         };
         let condition = condition_of(status).name().replace('_', " ");
         let offset = counter(status, names::SERVICE_OFFSET);
-        format!("service{name} on node {}: {condition}, has applied offset {offset}{saved}", status.node_id)
+        let version = text_of(status, names::SERVICE_VERSION)
+            .map_or_else(String::new, |version| format!(", version {}", shown(&version)));
+        format!(
+            "service{name} on node {}: {condition}, has applied offset {offset}{saved}{version}",
+            status.node_id
+        )
     };
-    nodes.filter(|status| condition_of(status) != ServiceCondition::None).map(describe).collect()
+    let nodes = nodes.filter(|status| condition_of(status) != ServiceCondition::None);
+    let advice = "the service's states can't be compared, because their bytes differ; implement `Service::hash`, or save in a fixed order";
+    let is_advised = nodes.clone().any(|status| agreement_of(status) == Agreement::NotComparable);
+    nodes.map(describe).chain(is_advised.then(|| advice.to_owned())).collect()
 }
 
 pub(super) fn service_to_json(status: &NodeStatus) -> Value {
@@ -169,6 +211,9 @@ pub(super) fn service_to_json(status: &NodeStatus) -> Value {
     }
     json!({
         "name": text_of(status, names::SERVICE_NAME),
+        "version": text_of(status, names::SERVICE_VERSION),
+        "agreement": agreement_of(status).name(),
+        "was_outvoted": counter(status, names::SERVICE_WAS_OUTVOTED) > 0,
         "condition": condition_of(status).name(),
         "offset": counter(status, names::SERVICE_OFFSET),
         "events_behind": super::count_events_after(status, counter(status, names::SERVICE_OFFSET)),

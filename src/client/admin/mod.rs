@@ -15,6 +15,8 @@ mod ids;
 #[cfg(feature = "cli")]
 pub(super) mod latency;
 pub(super) mod members;
+#[cfg(feature = "cli")]
+mod states;
 pub(super) mod status;
 pub(super) mod topics;
 pub(super) mod transfer;
@@ -423,6 +425,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::Copied { request_id, .. }
         | ServerMessage::Consumers { request_id, .. }
         | ServerMessage::OffsetFound { request_id, .. }
+        | ServerMessage::StatesCompared { request_id, .. }
         | ServerMessage::NotYet { request_id, .. }
         | ServerMessage::ConsumerDetails { request_id, .. }
         | ServerMessage::Workers { request_id, .. }
@@ -443,6 +446,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::LeaderUpdate(_)
         | ServerMessage::Goodbye { .. }
         | ServerMessage::ProducerOpened(_)
+        | ServerMessage::Replies(_)
         | ServerMessage::PublishAck(_)
         | ServerMessage::Advanced { .. }
         | ServerMessage::Assignment(_)

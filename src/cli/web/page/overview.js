@@ -70,9 +70,9 @@ const showService = ({ nodes }) => {
   const row = ({ node_id: id, service }) => [
     String(id), mark(["running", "paused"].includes(service.condition) ? "" : "late", service.condition.replace("_", " ")),
     count(service.events_behind), service.saved_offset ? count(service.saved_offset) : "never",
-    service.saved_offset ? bytes(service.saved_bytes) : "",
+    service.saved_offset ? bytes(service.saved_bytes) : "", service.version ?? "",
   ];
-  const columns = [["Node"], ["State"], ["Behind", "n"], ["Saved at", "n"], ["Size", "n rare"]];
+  const columns = [["Node"], ["State"], ["Behind", "n"], ["Saved at", "n"], ["Size", "n rare"], ["Version", "rare"]];
   for (const table of ["service-rows", "service-nodes"]) showTable($(table), columns, running.map(row));
 };
 

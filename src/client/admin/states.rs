@@ -1,0 +1,59 @@
+//! Asks the nodes to compare the states of their services, and perhaps to store a snapshot.
+//!
+//! The request names what the state must include, and is repeated until the leader has such a result. So an election loses nothing.
+
+use super::{Admin, Verdict};
+use crate::base::ids::{LogIndex, NodeId};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::protocol::client::{ClientMessage, CompareOutcome, CompareRequest, ServerMessage};
+
+pub(crate) struct ComparedStates {
+    /// The last event that the states include.
+    pub offset: u64,
+    /// The nodes that had the majority's state. Empty: there was no majority.
+    pub agreed: Vec<u16>,
+}
+
+impl Cluster {
+    /// Waits for a comparison with all that is committed now.
+    pub(crate) fn compare_states(&self) -> Result<ComparedStates, Error> {
+        let mut admin = Admin::new(self)?;
+        let offset = admin.committed()?.last_offset;
+        admin.compare_states(CompareRequest { offset, stored_index: LogIndex::ZERO, trusted: None })
+    }
+
+    /// Waits for a valid snapshot with all that is committed now.
+    pub(crate) fn take_snapshot(&self, trusted: Option<u16>) -> Result<ComparedStates, Error> {
+        let mut admin = Admin::new(self)?;
+        let committed = admin.committed()?;
+        admin.compare_states(CompareRequest {
+            offset: committed.last_offset,
+            stored_index: committed.index,
+            trusted: trusted.map(NodeId),
+        })
+    }
+}
+
+impl Admin {
+    fn compare_states(&mut self, request: CompareRequest) -> Result<ComparedStates, Error> {
+        self.ask(
+            |request_id, _| ClientMessage::CompareStates { request_id, request },
+            |answer| {
+                let ServerMessage::StatesCompared { outcome, .. } = answer else { return None };
+                Some(match outcome {
+                    CompareOutcome::Done { offset, agreed } => Verdict::Done(ComparedStates {
+                        offset: offset.0,
+                        agreed: agreed.iter().map(|node| node.0).collect(),
+                    }),
+                    CompareOutcome::Waiting { text } => Verdict::Retry(Some(Error::NotReady {
+                        text: format!("no result in time: {text}; see `tercet status`"),
+                    })),
+                    CompareOutcome::Failed { text } => {
+                        Verdict::Failed(Error::QueryFailed { text: (*text).to_owned() })
+                    }
+                })
+            },
+        )
+    }
+}
