@@ -3,6 +3,7 @@
 //! * [`Cluster`] is where everything starts: it opens publishers and subscribers, and administers the nodes.
 //! * A [`Publisher`] writes each event exactly once, also if a node fails meanwhile. A [`SharedPublisher`] does so for several
 //!   threads.
+//! * A [`Caller`] publishes requests, and gets the replies of the service that runs in the nodes.
 //! * A [`Subscriber`] reads events from any offset, and waits for new ones.
 //! * A [`Consumer`] is a subscriber that continues where it stopped, and can publish its results exactly once.
 //! * A [`Table`] is a key-value store with compare-and-set.
@@ -99,11 +100,11 @@ use modules::*;
 pub use base::ids::{ClusterId, Incarnation};
 // For the clients in other languages.
 pub use client::{
-    Ack, Batch, Change, Client, Cluster, Committed, Consumer, ConsumerStatus, Due, DueTime, Error, ErrorKind,
-    Event, Lock, Member, MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher,
-    Readable, Reject, Row, ServiceClient, SharedPublisher, StandbyProgress, StartAt, StoredEvent, Subscriber,
-    Table, TableStatus, Timer, Timers, Timing, TopicStatus, Transaction, Transactions, Waker, Watcher,
-    WorkerStatus, arm, wait,
+    Ack, Batch, Caller, Change, Client, Cluster, Committed, Consumer, ConsumerStatus, Due, DueTime, Error,
+    ErrorKind, Event, Lock, Member, MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer,
+    Publisher, Readable, Reject, Reply, Row, ServiceClient, SharedCaller, SharedPublisher, StandbyProgress,
+    StartAt, StoredEvent, Subscriber, Table, TableStatus, Timer, Timers, Timing, TopicStatus, Transaction,
+    Transactions, Waker, Watcher, WorkerStatus, arm, wait,
 };
 #[doc(hidden)]
 pub use client::{LogEnd, Read, ReadFrom, Reading, Reset, ResetTo, Until, wait_for_clients};

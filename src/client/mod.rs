@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   Cluster ─▶ Publisher:  publisher/core (its requests) ── publisher/outbox (unacknowledged events)
+//!           ─▶ Caller: a Publisher whose acknowledgements are the replies of a service
 //!           ─▶ Subscriber: subscriber/feed (position, verification)
 //!           ─▶ Consumer: Subscribers, and requests that store its positions and outputs
 //!                Publishers and consumers each have a queue: order, failover and timeouts of their requests.
@@ -53,6 +54,8 @@ pub(crate) use self::admin::write_times::WindowEnd;
 pub use self::cluster::Cluster;
 #[cfg(feature = "cli")]
 pub(crate) use self::cluster::parse_cluster_id;
+#[cfg(feature = "node")]
+pub(crate) use self::consumer::ERROR_BYTES_MAX;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::due_time::{Due, DueTime, Timing};
 #[cfg(feature = "cli")]
@@ -75,7 +78,7 @@ pub(crate) use self::gateway::pool::{Lease, Permit, Pool};
 #[cfg(feature = "cli")]
 pub(crate) use self::gateway::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::links::Waker;
-pub use self::publisher::{Ack, Committed, Event, Publisher, SharedPublisher};
+pub use self::publisher::{Ack, Caller, Committed, Event, Publisher, Reply, SharedCaller, SharedPublisher};
 #[cfg(feature = "cli")]
 pub(crate) use self::read::explain_start_beyond_end;
 pub use self::read::{LogEnd, Read, ReadFrom, Reading, Reset, ResetTo, Until};

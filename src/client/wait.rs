@@ -16,7 +16,7 @@ use super::system::wait_for_any;
 /// After this time the timer of [`arm`] expires in any case.
 const TIMER_MAX: Duration = Duration::from_secs(3600);
 
-/// A [`Publisher`](crate::Publisher), a [`Subscriber`](crate::Subscriber), a [`Consumer`](crate::Consumer), or another
+/// A [`Publisher`](crate::Publisher), a [`Caller`](crate::Caller), a [`Subscriber`](crate::Subscriber), a [`Consumer`](crate::Consumer), or another
 /// [descriptor](Readable), for [`wait`] and [`arm`].
 pub trait Client: AsFd + sealed::Wait {}
 

@@ -35,7 +35,7 @@ pub enum ErrorKind {
     PublisherEnded = 5,
     /// There are too many producers, members, rows, ids, or acknowledgements that nobody has taken.
     LimitReached = 6,
-    /// There is no such producer or member, or the events are deleted.
+    /// There is no such producer, member or service, or the events are deleted.
     NotFound = 7,
     /// Events are damaged, lost or out of order. Check the nodes.
     DataLoss = 8,
@@ -49,6 +49,10 @@ pub enum ErrorKind {
     IdReused = 12,
     /// The sequences belong to other events, or that can't be ruled out. Nothing was stored.
     SequenceReused = 13,
+    /// The service has failed to apply this call. Later calls can succeed.
+    Rejected = 14,
+    /// The call was applied once, but its reply is no longer stored.
+    ReplyForgotten = 15,
 }
 
 impl Error {
@@ -95,6 +99,7 @@ impl Error {
             Self::UnknownProducer { .. }
             | Self::UnknownConsumer { .. }
             | Self::UnknownLetter { .. }
+            | Self::NoService { .. }
             | Self::UnknownMember { .. }
             | Self::DeletedUnread { .. }
             | Self::TimeTrimmed { .. }
@@ -126,6 +131,8 @@ impl Error {
             | Self::ChangeInProgress => ErrorKind::Conflict,
             Self::IdReused { .. } => ErrorKind::IdReused,
             Self::SequenceReused { .. } => ErrorKind::SequenceReused,
+            Self::Rejected { .. } => ErrorKind::Rejected,
+            Self::ReplyForgotten { .. } => ErrorKind::ReplyForgotten,
             Self::Interrupted => ErrorKind::Interrupted,
             Self::Forked | Self::System { .. } => ErrorKind::System,
         }

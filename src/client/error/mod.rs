@@ -9,11 +9,10 @@ use std::time::{Duration, SystemTime};
 
 pub(super) use self::texts::{ROW_VALUE, TRANSACTION};
 use self::texts::{
-    advise_to_split, describe_deleted, describe_loss, describe_reused_id, describe_reused_sequences, events,
-    explain_unknown_consumer,
+    advise_to_split, describe_deleted, describe_loss, describe_place, describe_reused_id,
+    describe_reused_sequences, events, explain_not_acknowledged, explain_unknown_consumer,
 };
 use crate::base::ids::Incarnation;
-use crate::base::limits::{BATCH_EVENTS_MAX, WRITES_MAX};
 use crate::base::shell::reset_command;
 use crate::base::text::shown;
 use crate::base::units::{counted, utc_text};
@@ -384,18 +383,14 @@ pub enum Error {
         matching: Option<u64>,
     },
     /// A handler has published too much for one event. Rows and timers count too.
-    #[error(
-        "the outputs for the event at offset {offset} exceed {} events or 1 MiB{}; publish fewer or smaller events",
-        if *is_of_service { BATCH_EVENTS_MAX } else { WRITES_MAX },
-        if *is_of_service { "" } else { " (each put, delete, timer and cancel counts as an event)" }
-    )]
+    #[error("the outputs for the event at offset {offset} exceed {limit}; publish fewer or smaller events")]
     #[non_exhaustive]
     TooManyOutputs {
         /// The offset of the event.
         offset: u64,
         /// A service's text must never change: it is in dead letters, which nodes of later releases compare with their own.
         #[doc(hidden)]
-        is_of_service: bool,
+        limit: &'static str,
     },
     /// [`Consumer::commit`](crate::Consumer::commit) and [`fail`](crate::Consumer::fail) end an attempt that
     /// [`begin`](crate::Consumer::begin) has started. There is none, or it has other outputs.
@@ -672,6 +667,39 @@ pub enum Error {
         /// The node.
         node: u16,
     },
+    /// The service's `apply` has failed for this [call](crate::Caller), which is now a dead letter. The caller remains usable.
+    #[error("the service has rejected the call{}: {text}", describe_place(*offset))]
+    #[non_exhaustive]
+    Rejected {
+        /// The call's sequence.
+        sequence: u64,
+        /// Its offset, if the cluster still knows it.
+        offset: Option<u64>,
+        /// The service's error.
+        text: String,
+    },
+    /// This [call](crate::Caller) was repeated, and the cluster no longer has its reply. The caller remains usable.
+    #[error(
+        "the call was applied once{}, but its reply is no longer stored; don't send it as a new call, but query the service",
+        describe_place(*offset)
+    )]
+    #[non_exhaustive]
+    ReplyForgotten {
+        /// The call's sequence.
+        sequence: u64,
+        /// The offset of the first call, if the cluster still knows it.
+        offset: Option<u64>,
+    },
+    /// The nodes run no service with the name of this [caller](crate::Caller). The caller has ended.
+    #[error(
+        "the cluster has no service '{}'; `tercet status` shows the service that its nodes run",
+        shown(name)
+    )]
+    #[non_exhaustive]
+    NoService {
+        /// The name.
+        name: String,
+    },
 }
 
 impl Error {
@@ -709,17 +737,6 @@ impl Error {
 
     pub(super) fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> Self {
         move |error| Self::System { what, text: error.to_string() }
-    }
-}
-
-fn explain_not_acknowledged(sequence: u64, reason: &Error) -> String {
-    if matches!(reason, Error::Interrupted | Error::System { .. }) || reason.is_temporary() {
-        format!(
-            "event {sequence} is not acknowledged, and can be lost if this process ends now; don't publish it again, but call \
-             `flush` until it succeeds: {reason}"
-        )
-    } else {
-        format!("event {sequence} is not acknowledged, and may be written or not: {reason}")
     }
 }
 

@@ -1,5 +1,6 @@
 //! The parts of error messages that depend on their values.
 
+use super::Error;
 use crate::base::document::Document;
 use crate::base::ids::Offset;
 use crate::base::text::shown;
@@ -74,4 +75,19 @@ pub(super) fn explain_unknown_consumer(name: &str, is_deleted: bool) -> String {
             shown(name)
         )
     }
+}
+
+pub(super) fn explain_not_acknowledged(sequence: u64, reason: &Error) -> String {
+    if matches!(reason, Error::Interrupted | Error::System { .. }) || reason.is_temporary() {
+        format!(
+            "event {sequence} is not acknowledged, and can be lost if this process ends now; don't publish it again, but call \
+             `flush` until it succeeds: {reason}"
+        )
+    } else {
+        format!("event {sequence} is not acknowledged, and may be written or not: {reason}")
+    }
+}
+
+pub(super) fn describe_place(offset: Option<u64>) -> String {
+    offset.map(|offset| format!(" at offset {offset}")).unwrap_or_default()
 }

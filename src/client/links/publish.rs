@@ -12,10 +12,11 @@ use crate::protocol::frame::Checksum;
 pub(in super::super) const PUBLISHES_MAX: usize = 32;
 
 impl Links {
-    /// Sends frames at once. It copies only the bytes that the socket doesn't accept.
+    /// Sends frames at once. It copies only the bytes that the socket doesn't accept. With a `service`, the events are its calls.
     pub(in super::super) fn publish<'e>(
         &mut self,
         link: LinkRef,
+        service: Option<&str>,
         frames: impl ExactSizeIterator<Item = Publish<'e>> + Clone,
     ) {
         if !self.is_live(link) {
@@ -26,7 +27,7 @@ impl Links {
         let Some(stream) = &mut found.stream else { return };
         self.heads.clear();
         let checksum = Checksum::to_send(found.protocol, stream.uses_shared_memory());
-        frames.clone().for_each(|frame| frame.encode_head(GROUP, checksum, &mut self.heads));
+        frames.clone().for_each(|frame| frame.encode_head(service, GROUP, checksum, &mut self.heads));
         // All frame headers have the same length.
         let heads = self.heads.chunks(self.heads.len() / count);
         // Filling the long array would take a noticeable part of a small write.

@@ -13,7 +13,9 @@ use crate::base::ids::Sequence;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links, SentRequest};
 use crate::client::requests::queue::Answer;
-use crate::protocol::client::{ProducerOpened, PublishAck, PublishError, PublishErrorCode, RequestErrorCode};
+use crate::protocol::client::{
+    ProducerOpened, PublishAck, PublishError, PublishErrorCode, Replies, RequestErrorCode,
+};
 
 impl Core {
     pub(super) fn on_opened(
@@ -89,13 +91,38 @@ impl Core {
         ack: &PublishAck<'_>,
     ) -> Answer<'static> {
         let Some(Identity { producer_id, .. }) = self.identity else { return Answer::Nothing };
-        self.may_reopen = false;
         for run in ack.runs.iter().filter(|run| run.producer_id == producer_id) {
             if self.outbox.acknowledge(&run, self.first_new_sequence).is_err() {
                 links.disconnect(link, "it acknowledged an event that was not sent");
                 break;
             }
         }
+        self.take_answers(links)
+    }
+
+    pub(super) fn on_replies(&mut self, links: &Links, replies: &Replies<'_>) -> Answer<'static> {
+        let run = replies.run;
+        let Some(calls) = &mut self.calls else { return Answer::Unexpected };
+        if self.identity.is_none_or(|identity| identity.producer_id != run.producer_id) {
+            return Answer::Nothing;
+        }
+        if self.outbox.acknowledge(&run, self.first_new_sequence).is_err() {
+            return Answer::Unexpected;
+        }
+        for (sequence, reply) in (run.first_sequence.0..).map(Sequence).zip(replies.iter()) {
+            if sequence >= self.outbox.first() {
+                calls.add(sequence, reply.kind, reply.body);
+            }
+        }
+        let answer = self.take_answers(links);
+        self.was_interrupted &= !self.outbox.is_empty();
+        answer
+    }
+
+    /// Removes the answered events from the outbox.
+    #[inline]
+    pub(super) fn take_answers(&mut self, links: &Links) -> Answer<'static> {
+        self.may_reopen = false;
         let first = self.outbox.first();
         if self.repetition.is_some() || self.outbox.may_have_refusals() {
             self.repeated_ns = links.now_ns();
@@ -116,12 +143,14 @@ impl Core {
         if self.identity.is_none_or(|identity| identity.producer_id != refusal.producer_id) {
             return Ok(Answer::Nothing);
         }
-        self.was_refused = true;
+        // The refusal of a call can overtake the replies to earlier calls, which are written.
+        self.was_refused = self.calls.is_none() || refusal.sequence <= self.outbox.first();
         let waiting = self.outbox.len();
         let error = match refusal.code {
             code @ (PublishErrorCode::TablesFull
             | PublishErrorCode::IdsFull
-            | PublishErrorCode::TablesBehind) => {
+            | PublishErrorCode::TablesBehind
+            | PublishErrorCode::ServiceNotReady) => {
                 let text = refusal.text.to_owned();
                 self.refusal = Some(match code {
                     PublishErrorCode::TablesFull => Error::TablesFull { text },
@@ -146,6 +175,9 @@ impl Core {
                 Error::EventTooLarge { what: "an event", bytes, limit }
             }
             PublishErrorCode::NeedsUpgrade => Error::NeedsUpgrade { text: refusal.text.to_owned() },
+            PublishErrorCode::NoService => Error::NoService {
+                name: self.calls.as_ref().map(|calls| calls.service.clone()).unwrap_or_default(),
+            },
             PublishErrorCode::BadTime => {
                 // Events before this one may be written.
                 self.may_reopen = false;
@@ -157,6 +189,14 @@ impl Core {
                 Error::Refused { server: links.address_of(link), text: refusal.text.to_owned() }
             }
         };
+        if let Some(calls) = &mut self.calls
+            && matches!(
+                refusal.code,
+                PublishErrorCode::NoService | PublishErrorCode::NotAllowed | PublishErrorCode::NeedsUpgrade
+            )
+        {
+            calls.first_refused = Some(refusal.sequence).filter(|first| *first != Sequence::ZERO);
+        }
         Err(error)
     }
 }

@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::calls::{Calls, push_call_or_copy};
 use super::event::{AckRange, Event};
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
@@ -23,7 +24,7 @@ use crate::client::error::Error;
 use crate::client::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::system::System;
-use crate::entry::{ID_ATTRIBUTE, RowChange, SumMark, check_id, check_key};
+use crate::entry::{ID_ATTRIBUTE, REPLY_ATTRIBUTE, RowChange, SumMark, check_id, check_key};
 use crate::protocol::client::{ClientMessage, Condition, Conditions, Publish, ServerMessage};
 
 /// A write takes no more frames after this many bytes. Those that the socket doesn't accept are copied.
@@ -78,8 +79,10 @@ pub(super) struct Core {
     pub(super) acks: VecDeque<AckRange>,
     /// In order of sequence.
     pub(super) refusals: VecDeque<Refusal>,
-    /// The events for which a thread waits in `publish`, which then gets their refusals.
-    pub(super) awaited: Vec<Sequence>,
+    /// The events for which a thread waits in `publish`, which then gets their refusals. In order of sequence.
+    pub(super) awaited: VecDeque<Sequence>,
+    /// Set if the events are calls of a service.
+    pub(super) calls: Option<Box<Calls>>,
     /// The producer's running sum, as of the opening.
     pub(super) marks: Vec<SumMark>,
     /// Set while the program sends used sequences, and until those are verified.
@@ -124,7 +127,8 @@ impl Core {
             open_request: None,
             acks: VecDeque::new(),
             refusals: VecDeque::new(),
-            awaited: Vec::new(),
+            awaited: VecDeque::new(),
+            calls: None,
             marks: Vec::new(),
             repetition: None,
             repeated_ns: 0,
@@ -180,10 +184,22 @@ impl Core {
                 return self.push_as_it_is(&event.with_attributes(&attributes), false);
             }
         }
-        // `Sequence(1)` is a placeholder: the outbox assigns the sequence.
-        let sequence = self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?;
+        let is_copy_of_call = event.attributes.iter().any(|(name, _)| *name == REPLY_ATTRIBUTE);
+        let sequence = if self.calls.is_some() || is_copy_of_call {
+            push_call_or_copy(self.calls.as_deref(), &mut self.outbox, event, self.event_bytes_max)?
+        } else {
+            // `Sequence(1)` is a placeholder: the outbox assigns the sequence.
+            self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?
+        };
         warn_of_direct_write(event.topic, row.as_ref());
         Ok(sequence)
+    }
+
+    /// No thread waits for this event any more.
+    pub(super) fn forget_awaited(&mut self, sequence: Sequence) {
+        if let Ok(place) = self.awaited.binary_search(&sequence) {
+            self.awaited.remove(place);
+        }
     }
 
     /// Whether a copy of an unacknowledged event may be in the log, or on its way.
@@ -218,6 +234,14 @@ impl Core {
 
     /// Sends as much as the credit and the socket allow.
     fn send_events(&mut self, links: &mut Links, link: LinkRef, Identity { producer_id, epoch }: Identity) {
+        // The leader can have changed since the check of `into_caller`. The timeout then reports this error.
+        if let Some(calls) = &self.calls
+            && links.is_live(link)
+            && let Err(error) = calls.check_known(links, link)
+        {
+            self.refusal = Some(error);
+            return;
+        }
         let credit = links.credit_of(link);
         links.flush(link);
         while links.is_live(link) && links.unsent_bytes(link) == 0 {
@@ -241,7 +265,10 @@ impl Core {
             };
             self.was_refused = false;
             match &self.mode {
-                Mode::Stream => links.publish(link, self.frames.iter().map(publish)),
+                Mode::Stream => {
+                    let service = self.calls.as_ref().map(|calls| calls.service.as_str());
+                    links.publish(link, service, self.frames.iter().map(publish));
+                }
                 &Mode::CompareAndSet(if_offset) => {
                     links.send(
                         link,
@@ -284,6 +311,7 @@ impl Core {
         match self.mode {
             Mode::Transaction(_) => "a transaction".to_owned(),
             _ if self.is_of_table => "a write to a table".to_owned(),
+            _ if self.calls.is_some() => format!("caller '{}'", self.name),
             _ => format!("publisher '{}'", self.name),
         }
     }
@@ -375,6 +403,7 @@ impl Requests for Core {
             }
             ServerMessage::RequestError { code, text, .. } => self.on_open_error(links, link, *code, text),
             ServerMessage::PublishAck(ack) => Ok(self.on_ack(links, link, ack)),
+            ServerMessage::Replies(replies) => Ok(self.on_replies(links, replies)),
             ServerMessage::PublishError(error) => self.on_publish_error(links, link, error),
             _ => Ok(Answer::Unexpected),
         }

@@ -162,7 +162,9 @@ impl Engine {
 
     #[inline]
     pub(super) fn is_window_full(&self) -> bool {
-        self.outbox().len() >= self.window || self.outbox().len_bytes() >= WINDOW_BYTES
+        let window =
+            self.queue.requests.calls.as_ref().map_or(self.window, |calls| calls.window.min(self.window));
+        self.outbox().len() >= window || self.outbox().len_bytes() >= WINDOW_BYTES
     }
 
     pub(super) const fn outbox(&self) -> &Outbox {

@@ -97,6 +97,22 @@ pub struct Ack {
     pub is_duplicate: bool,
 }
 
+/// The reply of a service to a call. The call is durable, and the service has applied it once.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Reply {
+    /// Up to 1 MiB. Empty if the service has given no reply.
+    pub body: Vec<u8>,
+    /// The call's number within its producer, from 1.
+    pub sequence: u64,
+    /// The call's offset in the log; for a duplicate, that of the first call. `None`: the call was sent again, and the cluster has
+    /// forgotten its offset.
+    pub offset: Option<u64>,
+    /// The service has applied the same call earlier, under this id or this sequence, and this is its reply from then. Calls that the
+    /// caller itself sends again, after a lost connection, are no duplicates.
+    pub is_duplicate: bool,
+}
+
 /// The cluster has stored a [transaction](crate::Transaction) durably.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]

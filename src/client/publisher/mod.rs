@@ -5,11 +5,13 @@
 //! sends it again as often as necessary, and the cluster recognizes the sequence.
 //!
 //! Each call locks the `engine`, which decides when to send and to wait. `core` builds the requests, and `answers` takes the replies.
-//! Between calls, the thread of `background` uses the same engine.
+//! Between calls, the thread of `background` uses the same engine. `caller` and `calls` add the replies of a service.
 
 mod alone;
 mod answers;
 mod background;
+mod caller;
+mod calls;
 mod core;
 mod engine;
 pub(super) mod event;
@@ -31,9 +33,10 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
 use self::background::Handle;
+pub use self::caller::{Caller, SharedCaller};
 use self::engine::Engine;
 use self::event::AckRange;
-pub use self::event::{Ack, Committed, Event};
+pub use self::event::{Ack, Committed, Event, Reply};
 pub use self::shared::SharedPublisher;
 use super::cluster::Cluster;
 use super::due_time::{Due, Timing};

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::background::{Guard, Handle};
+use super::engine::Engine;
 use super::event::{Ack, Event};
 use super::waiters::Waiters;
 use super::worker::State;
@@ -73,9 +74,19 @@ impl SharedPublisher {
 
     #[doc(hidden)]
     pub fn publish_timed(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, Error> {
-        let (mut engine, sequence) = self.enqueue(&event, timing)?;
-        engine.queue.requests.awaited.push(sequence);
-        self.wait_for_ack(engine, sequence)
+        let (engine, sequence) = self.start(&event, timing)?;
+        self.wait_for_ack(engine, sequence).1
+    }
+
+    /// Adds an event whose acknowledgement stays for [`wait_for_ack`](Self::wait_for_ack).
+    pub(super) fn start(
+        &self,
+        event: &Event<'_>,
+        timing: Timing<'_>,
+    ) -> Result<(Guard<'_>, Sequence), Error> {
+        let (mut engine, sequence) = self.enqueue(event, timing)?;
+        engine.queue.requests.awaited.push_back(sequence);
+        Ok((engine, sequence))
     }
 
     /// The first half of [`publish`](Self::publish), for event loops: it never waits. `None`: the window is full. Another thread must
@@ -92,12 +103,30 @@ impl SharedPublisher {
     /// With a `failure`, this doesn't wait for an acknowledgement that is still missing.
     #[doc(hidden)]
     pub fn finish_publish(&self, sequence: u64, failure: Option<Error>) -> Result<Ack, Error> {
+        self.finish(Sequence(sequence), failure)?.1
+    }
+
+    pub(super) fn finish(
+        &self,
+        sequence: Sequence,
+        failure: Option<Error>,
+    ) -> Result<(Guard<'_>, Result<Ack, Error>), Error> {
         let mut engine = self.0.lock()?;
-        if let Some(reason) = failure.filter(|_| engine.outbox().first() <= Sequence(sequence)) {
-            engine.queue.requests.awaited.retain(|awaited| *awaited != Sequence(sequence));
-            return Err(Error::NotAcknowledged { sequence, reason: Box::new(reason) });
+        if let Some(reason) = failure.filter(|_| engine.outbox().first() <= sequence) {
+            engine.queue.requests.forget_awaited(sequence);
+            return Err(Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) });
         }
-        self.wait_for_ack(engine, Sequence(sequence))
+        Ok(self.wait_for_ack(engine, sequence))
+    }
+
+    /// False: the event has no answer after `timeout`.
+    pub(super) fn wait_for_answer(&self, sequence: Sequence, timeout: Duration) -> Result<bool, Error> {
+        let deadline = Instant::now().checked_add(timeout);
+        let (engine, waited) = self.wait_until(self.0.lock()?, sequence.next(), deadline);
+        if engine.outbox().first() > sequence {
+            return Ok(true);
+        }
+        waited.and_then(|()| engine.queue.check()).map(|()| false)
     }
 
     /// Waits until the oldest event has left a full window.
@@ -109,9 +138,18 @@ impl SharedPublisher {
     }
 
     /// `sequence` must be among the awaited ones.
-    fn wait_for_ack<'a>(&'a self, engine: Guard<'a>, sequence: Sequence) -> Result<Ack, Error> {
+    pub(super) fn wait_for_ack<'a>(
+        &'a self,
+        engine: Guard<'a>,
+        sequence: Sequence,
+    ) -> (Guard<'a>, Result<Ack, Error>) {
         let (mut engine, acked) = self.wait_for_acks_before(engine, sequence.next());
-        engine.queue.requests.awaited.retain(|awaited| *awaited != sequence);
+        engine.queue.requests.forget_awaited(sequence);
+        let ack = Self::find_ack(&mut engine, sequence, acked);
+        (engine, ack)
+    }
+
+    fn find_ack(engine: &mut Engine, sequence: Sequence, acked: Result<(), Error>) -> Result<Ack, Error> {
         acked.map_err(|reason| Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) })?;
         engine.check_published(sequence)?;
         // An acknowledgement is still there: this thread has held the lock since it was removed from the waiters.
@@ -231,9 +269,21 @@ impl SharedPublisher {
     /// long.
     fn wait_for_acks_before<'a>(
         &'a self,
-        mut engine: Guard<'a>,
+        engine: Guard<'a>,
         end: Sequence,
     ) -> (Guard<'a>, Result<(), Error>) {
+        self.wait_until(engine, end, None)
+    }
+
+    /// The same, but it also ends at the deadline, without an error.
+    fn wait_until<'a>(
+        &'a self,
+        mut engine: Guard<'a>,
+        end: Sequence,
+        deadline: Option<Instant>,
+    ) -> (Guard<'a>, Result<(), Error>) {
+        let until_deadline =
+            || deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
         let mut started_ns = engine.queue.links.active_ns();
         let check = engine.queue.links.check().cloned();
         let spin = engine.queue.cluster().spin;
@@ -241,7 +291,7 @@ impl SharedPublisher {
         if engine.outbox().first() < end && engine.worker.state == State::Sleeping {
             // This caller receives by itself. It still registers, because acknowledgements without a waiter are dropped.
             engine.waiters.add(end, None);
-            engine = self.receive_acks_before(engine, end);
+            engine = self.receive_acks_before(engine, end, until_deadline());
             if let Some(check) = check.as_ref().filter(|_| engine.outbox().first() < end) {
                 drop(engine);
                 result = check.run();
@@ -250,7 +300,7 @@ impl SharedPublisher {
             engine.waiters.remove_current();
         }
 
-        while engine.outbox().first() < end && result.is_ok() {
+        while engine.outbox().first() < end && result.is_ok() && !until_deadline().is_zero() {
             let left = engine.queue.until_no_progress(started_ns);
             result = engine.queue.check();
             if result.is_ok() && left.is_zero() {
@@ -267,7 +317,7 @@ impl SharedPublisher {
                 engine.waiters.add(end, is_woken.clone());
                 self.0.leave_to_thread(&mut engine);
                 drop(engine);
-                result = park(left, spin, is_woken.as_deref(), check.as_ref());
+                result = park(left.min(until_deadline()), spin, is_woken.as_deref(), check.as_ref());
                 engine = self.0.relock();
                 engine.waiters.remove_current();
             }
@@ -276,9 +326,9 @@ impl SharedPublisher {
     }
 
     /// Does the work of the sleeping thread, at most until the program's check is due. The thread gets the work that is left.
-    fn receive_acks_before<'a>(&'a self, mut engine: Guard<'a>, end: Sequence) -> Guard<'a> {
+    fn receive_acks_before<'a>(&'a self, mut engine: Guard<'a>, end: Sequence, limit: Duration) -> Guard<'a> {
         let started = Instant::now();
-        let limit = CHECK_INTERVAL.min(engine.queue.cluster().timeout);
+        let limit = limit.min(CHECK_INTERVAL).min(engine.queue.cluster().timeout);
         while let Ok(until_due) = engine.turn_in_background() {
             let left = limit.saturating_sub(started.elapsed());
             if engine.outbox().first() >= end || engine.queue.fatal().is_some() || left.is_zero() {

@@ -49,10 +49,14 @@ impl Waiters {
             waiter.thread.unpark();
         }
         // A thread in `publish` leaves the waiters while it explains a timeout, but still needs its acknowledgement.
-        let awaited = core.awaited.iter().map(|sequence| sequence.next());
+        let awaited = core.awaited.front().map(|sequence| sequence.next());
         let oldest = waiters.iter().map(|waiter| waiter.end).chain(awaited).min();
         let is_needed = |run: &AckRange| oldest.is_some_and(|end| run.last_sequence().next() >= end);
         while core.acks.pop_front_if(|run| !is_needed(run)).is_some() {}
+        if let Some(calls) = &mut core.calls {
+            let first = core.outbox.first();
+            calls.drop_before(core.awaited.front().map_or(first, |oldest| first.min(*oldest)));
+        }
     }
 
     pub(super) fn add(&mut self, end: Sequence, is_woken: Option<Arc<AtomicBool>>) {

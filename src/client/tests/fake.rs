@@ -22,7 +22,7 @@ use crate::protocol::client::{
     PublishErrorCode, QueryOutcome, RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom,
     SubscriptionError, SubscriptionErrorCode, TransferOutcome, Work,
 };
-use crate::protocol::frame::{HelloFlags, ProtocolOffer, split_frame};
+use crate::protocol::frame::{HelloFlags, Protocol, split_frame};
 
 const GROUP: GroupId = GroupId(0);
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
@@ -35,6 +35,8 @@ const WORK_DELAY: Duration = Duration::from_secs(1);
 /// What the nodes share, and settings.
 pub(super) struct State {
     pub cluster_id: ClusterId,
+    /// The previous protocol works only for opening a producer.
+    pub protocol: Protocol,
     pub term: u64,
     pub leader: Option<u16>,
     /// Term and leader in hellos, if they aren't the current ones.
@@ -141,6 +143,7 @@ impl FakeCluster {
             cluster_id: CLUSTER,
             term: 1,
             leader: Some(1),
+            protocol: Protocol::Current,
             hello_leader: None,
             members: (1..=count).zip(addresses.iter().copied()).collect(),
             log: Vec::new(),
@@ -505,7 +508,9 @@ fn open_producer(state: &mut State, stream: &mut TcpStream, request_id: u64) {
     let next_sequence = Sequence(state.expected);
     let opened =
         ProducerOpened { request_id, producer_id: PRODUCER, epoch, next_sequence, marks: Vec::new() };
-    send(stream, &ServerMessage::ProducerOpened(opened));
+    let mut bytes = Vec::new();
+    state.protocol.encode_reply(&ServerMessage::ProducerOpened(opened), GROUP, &mut bytes);
+    let _ = stream.write_all(&bytes);
 }
 
 fn transfer(node: u16, state: &mut State, to: NodeId) -> TransferOutcome<'static> {
@@ -573,7 +578,7 @@ fn accept(node: u16, state: &mut State, stream: &mut TcpStream) {
     let (term, leader) = state.hello_leader.unwrap_or((state.term, state.leader));
     let texts: Vec<(u16, String)> = state.members.iter().map(|(id, at)| (*id, at.to_string())).collect();
     let accept = ClientHelloAccept {
-        protocol: ProtocolOffer::OURS.protocol_max,
+        protocol: state.protocol.version(),
         flags: HelloFlags::OURS,
         cluster_id: state.cluster_id,
         node_id: NodeId(node),
