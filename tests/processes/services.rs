@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod agreement;
+mod threads;
+
 use std::error::Error as StdError;
 use std::fs;
 use std::io::{self, Read};
@@ -17,6 +20,9 @@ use crate::cluster::{
     CommandOutput, DISK_STALL_LIMIT_S, LIMIT, MISSED_HEARTBEATS, run, spawn, unused_address, wait_for,
 };
 
+/// The saves of all programs with unstable bytes.
+static SAVES: AtomicU64 = AtomicU64::new(0);
+
 /// How the program of one node behaves, and what it has done.
 #[derive(Default)]
 struct Program {
@@ -25,8 +31,6 @@ struct Program {
     save_defect: OnceLock<SaveDefect>,
     /// It is added to each output.
     error: AtomicU64,
-    /// It sends each output twice.
-    doubles: AtomicBool,
     /// It expects the outputs of an earlier service.
     ignores_others: bool,
     applied: AtomicU64,
@@ -34,6 +38,17 @@ struct Program {
     answers: AtomicBool,
     begun_queries: AtomicU64,
     saves: AtomicU64,
+    /// It has no outputs, which would show a wrong state.
+    is_quiet: bool,
+    /// It ignores events with this body.
+    ignored: Option<&'static str>,
+    has_hash: bool,
+    /// Each snapshot has other bytes.
+    has_unstable_bytes: bool,
+    /// Its snapshots begin with `+`, which each program can load.
+    has_new_format: bool,
+    /// It sends each output this many times more.
+    copies: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -63,9 +78,15 @@ impl Service for Sum {
             std::thread::sleep(Duration::from_millis(10));
         }
         self.program.applied.fetch_add(1, Ordering::Relaxed);
+        if self.program.ignored.is_some_and(|ignored| ignored.as_bytes() == event.body) {
+            return Ok(());
+        }
         self.sum += str::from_utf8(event.body)?.parse::<u64>()?;
+        if self.program.is_quiet {
+            return Ok(());
+        }
         let shown = self.sum + self.program.error.load(Ordering::Relaxed);
-        if self.program.doubles.load(Ordering::Relaxed) {
+        for _ in 0..self.program.copies {
             outputs.send(Event::new("out", &shown.to_string()))?;
         }
         Ok(outputs.send(Event::new("out", &shown.to_string()))?)
@@ -86,12 +107,21 @@ impl Service for Sum {
         }
     }
 
+    fn hash(&self) -> Option<u64> {
+        self.program.has_hash.then_some(self.sum)
+    }
+
     /// The state has several parts.
     fn save(&self) -> WriteState {
         let sum = self.sum;
         self.program.saves.fetch_add(1, Ordering::Relaxed);
+        let more_zeros =
+            if self.program.has_unstable_bytes { SAVES.fetch_add(1, Ordering::Relaxed) } else { 0 };
+        let sign = if self.program.has_new_format { "+" } else { "" };
         match self.program.save_defect.get() {
-            None => Box::new(move |out| write!(out, "{}{sum}", "0".repeat(3 << 20))),
+            None => {
+                Box::new(move |out| write!(out, "{sign}{}{sum}", "0".repeat((3 << 20) + more_zeros as usize)))
+            }
             Some(SaveDefect::Panics) => panic!("no copy"),
             Some(SaveDefect::ClosureFails) => Box::new(|_| Err(io::Error::other("no encoder"))),
             Some(SaveDefect::OtherFormat) => Box::new(move |out| write!(out, "sum={sum}")),
@@ -144,8 +174,17 @@ impl Nodes {
     fn start(count: usize, settings: &str) -> Self {
         let mut nodes = Self::new(count, settings);
         (0..count).for_each(|at| nodes.start_as(at, Some("sum")));
-        (0..count).for_each(|at| drop(nodes.wait_for_service(at, "running")));
+        nodes.wait_for_comparison();
         nodes
+    }
+
+    /// Waits until all services run, and have compared their states after their start.
+    fn wait_for_comparison(&self) {
+        wait_for("a comparison", || {
+            let checked = self.command(&["status", "--check-service"]);
+            let is_compared = |at| self.status(at)["service"]["agreement"] != "unknown";
+            (checked.code == Some(0) && (0..self.servers.len()).all(is_compared)).then_some(())
+        });
     }
 
     fn config(&self, at: usize) -> String {
@@ -394,6 +433,7 @@ fn hanging_save_holds_up_only_one_node() {
     let clusters = [SaveDefect::Hangs, SaveDefect::ClosureHangs].map(|defect| {
         let nodes = Nodes::start(3, "log.retention_age = '1s'");
         nodes.programs.iter().for_each(|program| assert!(program.save_defect.set(defect).is_ok()));
+        nodes.programs.iter().for_each(|program| program.saves.store(0, Ordering::Relaxed));
         nodes.publish(&["1"]);
         nodes
     });
@@ -414,7 +454,7 @@ fn build_with_one_more_output_stops() {
     let mut nodes = Nodes::start(1, "");
     nodes.publish(&["1"]);
     nodes.read_outputs(1, 1);
-    nodes.start_program(0, Some("sum"), Program { doubles: true.into(), ..Program::default() });
+    nodes.start_program(0, Some("sum"), Program { copies: 1, ..Program::default() });
     let problem = nodes.wait_for_service(0, "stopped");
     assert!(problem.starts_with("output 2 differs from the log at offset 2"), "{problem}");
     nodes.command(&["status"]).expect_code(0);
@@ -443,16 +483,19 @@ fn status_shows_outputs_that_wait() {
 
 #[test]
 fn failed_load_makes_a_working_node_save_once() {
-    let mut nodes = Nodes::start(3, "log.retention_age = '1s'");
+    let mut nodes = Nodes::new(3, "log.retention_age = '1s'");
+    let program = || Program { has_hash: true, ..Program::default() };
+    (0..3).for_each(|at| nodes.start_program(at, Some("sum"), program()));
+    nodes.wait_for_comparison();
     nodes.client().transfer_leadership(3).unwrap();
     nodes.programs[0].save_defect.get_or_init(|| SaveDefect::OtherFormat);
     nodes.publish(&["5"]);
-    wait_for("the state of node 1", || (nodes.status(0)["service"]["saved_bytes"] == 5).then_some(()));
-    nodes.start_as(0, Some("sum"));
+    wait_for("the state of node 1", || (nodes.status(0)["service"]["saved_bytes"] == 16 + 5).then_some(()));
+    nodes.start_program(0, Some("sum"), program());
     assert!(nodes.wait_for_service(0, "stopped").contains("cannot load the saved state"));
     nodes.wait_for_note("the service has stopped; a later state is saved");
     assert_eq!(nodes.status(0)["service"]["has_later_state"], true);
-    nodes.start_as(0, Some("sum"));
+    nodes.start_program(0, Some("sum"), program());
     assert_eq!(nodes.ask(0, "", None).unwrap(), "5");
     assert_eq!(nodes.count(|it| &it.saves), 1);
 }

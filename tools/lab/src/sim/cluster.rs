@@ -126,8 +126,7 @@ impl Cluster {
         let commit_readers = readers().map(|id| {
             CommitReader::new(id, net(COMMIT_READERS + id.0), prng(COMMIT_READERS + id.0), pause_ns)
         });
-        let library =
-            plan.has(Feature::Library).then_some(((Kind::Publisher, LIBRARY), PUBLISHERS + LIBRARY));
+        let library = plan.has(Feature::Library).then_some(((plan.library, LIBRARY), PUBLISHERS + LIBRARY));
         let history = Rc::<RefCell<History>>::default();
         let programs = draw_consumers(plan).chain(library).chain(draw_programs(plan));
         let sockets = Rc::default();

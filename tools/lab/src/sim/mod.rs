@@ -35,6 +35,7 @@ mod restore;
 mod round_trips;
 mod run;
 pub mod scenarios;
+mod service_scenarios;
 mod services;
 mod standby;
 mod table_scenarios;

@@ -11,6 +11,7 @@ use super::faults::focus::Focus;
 use super::faults::plan::FaultPlan;
 use super::net::Causes;
 use super::node::{CLUSTER, Shape};
+use super::program::Kind;
 use super::workload::{PublisherPlan, ServiceKind};
 use tercet::agent::batcher::{BatcherLimits, RetentionSettings};
 use tercet::agent::delivery::DeliveryLimits;
@@ -129,6 +130,8 @@ pub struct Plan {
     pub shape: Shape,
     pub publishers: Vec<PublisherPlan>,
     pub workers: WorkersPlan,
+    /// The program of [`Feature::Library`].
+    pub library: Kind,
     /// `None`: there are no random faults.
     pub faults: Option<FaultPlan>,
     /// Simulated time with random faults.
@@ -166,7 +169,9 @@ impl Plan {
         let features = features.to_vec();
         let faults_ns = 6 * NS_PER_S;
         let workers = WorkersPlan::draw(&mut generator(seed, "kind of workers"));
-        let mut plan = Self { seed, features, shape, publishers, workers, faults: Some(faults), faults_ns };
+        let library = Kind::Publisher;
+        let mut plan =
+            Self { seed, features, shape, publishers, workers, library, faults: Some(faults), faults_ns };
         if has(Feature::Focus) && nodes.is_none() {
             plan.focus_on(Focus::ALL[plan.generator("focus").below(Focus::ALL.len() as u64) as usize]);
         }
@@ -250,7 +255,7 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
             shape.dispatcher.shared_bytes_min = 1 << 10;
             shape.delivery.turn_bytes = 1;
         }
-        Feature::Service => add_service(shape, ServiceKind::Correct, prng),
+        Feature::Service => add_service(shape, prng),
         // The number of names is also the size of the table of ids.
         Feature::Ids => {
             shape.batcher.checkpoint_bytes_limit = 2 << 10;
@@ -384,8 +389,7 @@ fn draw_publishers(prng: &mut Prng, shape: &Shape) -> Vec<PublisherPlan> {
 }
 
 /// The limits are small, so that runs reach them.
-fn add_service(shape: &mut Shape, kind: ServiceKind, prng: &mut Prng) {
-    shape.service = Some((kind, Arc::default()));
+fn add_service(shape: &mut Shape, prng: &mut Prng) {
     shape.names_max = shape.names_max.max(17);
     shape.batcher.service = ServiceLimits {
         entries_bytes: prng.between(1 << 10, 256 << 10),
@@ -396,7 +400,10 @@ fn add_service(shape: &mut Shape, kind: ServiceKind, prng: &mut Prng) {
         parts_ahead: 4096,
         growth_bytes_min: [16 << 10, 128 << 10, 1 << 20][prng.below(3) as usize],
         save_pause_ns: prng.between(1500, 3000) * NS_PER_MS,
+        compare_every_ns: prng.between(500, 5000) * NS_PER_MS,
     };
+    let kind = [ServiceKind::Sorted, ServiceKind::Hashed, ServiceKind::Shuffled][prng.below(3) as usize];
+    shape.service = Some((kind, Arc::default()));
 }
 
 #[derive(Clone, Copy, Debug)]

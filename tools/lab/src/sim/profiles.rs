@@ -363,6 +363,18 @@ const CLIENTS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "calls",
+        about: "the real client calls a service while leaders change and nodes restart from snapshots",
+        features: &[Feature::Service, Feature::Library],
+        faults: &[fault::KILL, fault::TRANSFER, fault::POWER_LOSS_ALL],
+        adjust: |plan| {
+            plan.library = super::program::Kind::Caller;
+            plan.shape.batcher.service.growth_bytes_min = 16 << 10;
+        },
+        reaches: &[rare::LIBRARY_ACKNOWLEDGED, "service_state_loaded"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "service",
         about: "a service saves its state while leaders change, disks are lost and retention deletes",
         features: &[Feature::Service],

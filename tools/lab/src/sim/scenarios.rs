@@ -214,6 +214,7 @@ pub(super) const SCENARIOS: &[Profile] = &[
     super::table_scenarios::FULL_TABLES,
     super::table_scenarios::HANGING_TABLES,
     super::table_scenarios::SHORT_SPACE,
+    super::service_scenarios::WRONG_NODE,
     Profile {
         name: "interrupted-save",
         about: "the leader is cut off while a service saves its state, and then all nodes load that",

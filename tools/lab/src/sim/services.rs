@@ -25,6 +25,9 @@ impl Cluster {
                 format!("node {}: {}", node.id, problem.unwrap_or_default()),
             ));
         }
+        if report.condition == ServiceCondition::Outvoted && !record.is_wrong(node.id) {
+            return Err(Violation::new("no right service is outvoted", format!("node {}", node.id)));
+        }
         if let Some(difference) = record.difference() {
             return Err(Violation::new("services have the same state", difference));
         }

@@ -1,5 +1,6 @@
 //! The outputs in the log are those of a single service that runs over the whole log, each written once. Each valid state is
-//! complete, is the state of that service, and follows its outputs. No trim deletes what the last valid state needs.
+//! complete, is the state of that service, and follows its outputs. An unproven state may be that of a wrong node.
+//! No trim deletes what the last valid state needs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -7,11 +8,11 @@ use std::sync::Arc;
 use super::archive::is_erased;
 use super::{End, Invariant};
 use crate::sim::workload::{SERVICE, ServiceKind, plan_counter};
-use tercet::agent::service::{AppliedOutputs, Input, Machine};
+use tercet::agent::service::{AppliedOutputs, Input, Machine, load_state};
 use tercet::base::ids::{LogIndex, Sequence};
 use tercet::entry::{
-    BLANK_LETTER_ATTRIBUTE, Entry, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE, LogStart, StatePart,
-    checked_events,
+    BLANK_LETTER_ATTRIBUTE, COMPARISONS_SINCE, Entry, EntryKind, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE,
+    LogStart, Proof, StatePart, checked_events,
 };
 
 pub(super) struct Service;
@@ -26,7 +27,13 @@ impl Invariant for Service {
         let Some(start) = log.iter().find_map(|entry| entry.open_producer().ok()?.service) else {
             return Ok(());
         };
-        let mut reference = Reference::new(log, start);
+        let before = log
+            .iter()
+            .take_while(|entry| entry.open_producer().ok().is_none_or(|open| open.service.is_none()));
+        let is_extended = before
+            .filter_map(|entry| entry.configuration().ok())
+            .any(|it| it.cluster_version >= COMPARISONS_SINCE);
+        let mut reference = Reference::new(log, start, is_extended);
         for entry in &log[start.index.0 as usize - 1..] {
             reference.add(entry).map_err(|what| format!("entry {}: {what}", entry.index()))?;
         }
@@ -39,24 +46,38 @@ impl Invariant for Service {
     }
 }
 
+fn create_machine() -> Machine {
+    (plan_counter(ServiceKind::Sorted, Arc::default(), None).create)()
+}
+
+/// The last 8 bytes are the part of the state that no output shows.
+fn summarize(machine: &Machine) -> Vec<u8> {
+    match machine {
+        Machine::Program(program) => program.query(&[]),
+        Machine::Tables(_) => unreachable!("the reference is a program"),
+    }
+}
+
 struct Reference<'a> {
     log: &'a [Entry],
     machine: Machine,
+    is_extended: bool,
     /// Encoded outputs that the log doesn't have yet.
     expected: VecDeque<Vec<u8>>,
     next_output: Sequence,
-    /// The next output and the bytes of the state, before each entry at which a save has begun.
+    /// The next output and the summary of the state, before each entry at which a save has begun.
     states: BTreeMap<LogIndex, Option<(Sequence, Vec<u8>)>>,
     needed: LogIndex,
     erasures: Vec<Erasure>,
 }
 
 impl<'a> Reference<'a> {
-    fn new(log: &'a [Entry], start: LogStart) -> Self {
+    fn new(log: &'a [Entry], start: LogStart, is_extended: bool) -> Self {
         let parts = log.iter().filter_map(|entry| entry.view().state_part().ok());
         Self {
             log,
-            machine: (plan_counter(ServiceKind::Correct, Arc::default()).create)(),
+            machine: create_machine(),
+            is_extended,
             expected: VecDeque::new(),
             next_output: Sequence(1),
             states: parts.map(|(part, _)| (part.next_index, None)).collect(),
@@ -67,18 +88,17 @@ impl<'a> Reference<'a> {
 
     fn add(&mut self, entry: &Entry) -> Result<(), String> {
         if let Some(state) = self.states.get_mut(&entry.index()) {
-            let mut bytes = Vec::new();
-            self.machine.save()(&mut bytes).map_err(|error| error.to_string())?;
-            *state = Some((self.next_output, bytes));
+            *state = Some((self.next_output, summarize(&self.machine)));
         }
+        self.is_extended |= entry.header().kind == EntryKind::Compare;
         if let Some(start) = entry.view().trim().ok().filter(|start| start.index > self.needed) {
             return Err(format!("the log starts at {}, but the service needs {}", start.index, self.needed));
         }
         let is_own = |part: &StatePart| self.log[part.id.0 as usize - 1].open_producer().is_ok();
-        if let Some((last, _)) =
+        if let Some((last, proof)) =
             entry.view().state_part().ok().filter(|(part, _)| part.is_last() && is_own(part))
         {
-            self.check_state(&last, entry.index())?;
+            self.check_state(&last, Proof::from_bytes(proof).ok_or("an unknown proof")?, entry.index())?;
             self.needed = self.needed.max(last.next_index);
         }
         if let Ok(configuration) = entry.configuration() {
@@ -93,7 +113,14 @@ impl<'a> Reference<'a> {
                 continue;
             }
             let AppliedOutputs { count, bytes } = self.machine.apply(
-                &Input { entry: entry.header(), offset, producer, event, is_replayed: false },
+                &Input {
+                    entry: entry.header(),
+                    offset,
+                    producer,
+                    event,
+                    is_replayed: false,
+                    is_extended: self.is_extended,
+                },
                 self.next_output,
             );
             self.expected.extend(checked_events(&bytes).map(|output| output.encoded.to_vec()));
@@ -121,19 +148,32 @@ impl<'a> Reference<'a> {
             && original.is_some_and(|original| is_erased(&self.erasures, letter, original))
     }
 
-    fn check_state(&self, last: &StatePart, index: LogIndex) -> Result<(), String> {
+    fn check_state(&self, last: &StatePart, proof: Proof, index: LogIndex) -> Result<(), String> {
         if last.next_output.0 + self.expected.len() as u64 > self.next_output.0 {
             return Err(format!("a state counts before output {} is in the log", last.next_output.prev()));
         }
         let mut found = Vec::new();
         for entry in &self.log[last.first_part.0 as usize - 1..index.0 as usize] {
             if let Ok((part, bytes)) = entry.view().state_part()
+                && !part.is_last()
                 && (part.save, part.position) == (last.save, found.len() as u64)
             {
                 found.extend_from_slice(bytes);
             }
         }
-        let is_right = self.states.get(&last.next_index) == Some(&Some((last.next_output, found)));
+        if (proof == Proof::NotCompared) == self.is_extended {
+            return Err(format!("a state counts with the proof {proof:?}"));
+        }
+        let mut machine = create_machine();
+        load_state(&mut machine, proof, &mut &found[..])
+            .map_err(|text| format!("a state counts that can't be loaded: {text}"))?;
+        let mut summary = summarize(&machine);
+        summary.truncate(summary.len() - if proof == Proof::Unproven { 8 } else { 0 });
+        let expected = self.states.get(&last.next_index).and_then(Option::as_ref);
+        let is_right = found.len() as u64 == last.position
+            && expected.is_some_and(|(next_output, expected)| {
+                *next_output == last.next_output && expected.starts_with(&summary)
+            });
         is_right.then_some(()).ok_or_else(|| "a state counts that lacks a part, or differs".to_owned())
     }
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::clock::SimClock;
 use super::running::{CONDUCTOR, Core, DELIVERY, DISPATCHER, RECEIVERS, Running, SENDERS, Serving};
-use super::service::SimService;
+use super::service::{SimService, Started};
 use super::shape::{GROUP, client_address, peer_address};
 use super::site::Site;
 use crate::sim::disk::{SimDisk, SimFile};
@@ -158,7 +158,8 @@ impl Site<'_> {
         conductor.seed = booted.nonce;
         let durability = conductor.configuration.durability;
         let pins = booted.start.hard_state.pins.clone();
-        self.assemble(conductor, pins, |batcher, mut writer, mut reader, control, counters| {
+        let mut replies = None;
+        let running = self.assemble(conductor, pins, |batcher, mut writer, mut reader, control, counters| {
             let (to_relay, reports_in) = ring(REPORTS, WakeHandle::none(), Counter::detached());
             let reports_out = std::mem::replace(&mut writer.to_batcher, to_relay);
             let (to_writer, commands_out) = ring(COMMANDS, WakeHandle::none(), Counter::detached());
@@ -169,8 +170,9 @@ impl Site<'_> {
             let (disk, dir) = booted.store.place();
             let lists = booted.store.topic_lists(self.shape.lists);
             let archive = Archive::new(disk, &dir, self.shape.archive);
-            let (services, of_batcher, of_reader) =
+            let Started { services, of_batcher, of_reader, of_dispatcher } =
                 SimService::start_all(self, &batcher.commit_tail, control);
+            replies = of_dispatcher;
             let mut store = booted.store;
             // Like nodes that spin.
             if !self.seed.is_multiple_of(4) {
@@ -202,7 +204,8 @@ impl Site<'_> {
                 commands: (commands_in, to_writer),
                 answers: (answers_in, answers_out),
             }))
-        })
+        });
+        Running { dispatcher: running.dispatcher.with_service(replies), ..running }
     }
 
     pub(super) fn assemble_repair(&self, repair: LogRepair<SimDisk>) -> Running {

@@ -11,8 +11,8 @@ use tercet::agent::Agent;
 use tercet::agent::rings::control::{CommitTail, Control};
 use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::service::{
-    AllServiceRings, BatcherServiceRings, ReaderServiceRings, RunSave, ServicePlan, ServiceRunner,
-    service_rings,
+    AgentWakes, AllServiceRings, DispatcherServiceRings, LocalParts, ReaderServiceRings, RunSave,
+    ServicePlan, ServiceRunner, Surroundings, service_rings,
 };
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::prng::Prng;
@@ -28,8 +28,14 @@ thread_local! {
     static BEGUN: Cell<Option<Closure>> = Cell::default();
 }
 
-type Started =
-    ([Option<SimService>; 2], [Option<(String, BatcherServiceRings)>; 2], [Option<ReaderServiceRings>; 2]);
+/// The services of a node, and the agents' ends of their rings. The index is the kind of service.
+#[derive(Default)]
+pub(super) struct Started {
+    pub services: [Option<SimService>; 2],
+    pub of_batcher: [Option<LocalParts>; 2],
+    pub of_reader: [Option<ReaderServiceRings>; 2],
+    pub of_dispatcher: Option<DispatcherServiceRings>,
+}
 
 pub struct SimService {
     pub runner: ServiceRunner,
@@ -56,13 +62,9 @@ impl SimService {
             .shape
             .service
             .clone()
-            .map(|(kind, record)| (plan_counter(kind, Arc::clone(&record)), record));
+            .map(|(kind, record)| (plan_counter(kind, Arc::clone(&record), Some(site.id)), record));
         for (plan, record) in service.into_iter().chain([(ServicePlan::of_tables(), Arc::default())]) {
-            let place = plan.kind as usize;
-            let (service, of_batcher, of_reader) = Self::start(site, plan, record, commit_tail, control);
-            all.0[place] = Some(service);
-            all.1[place] = Some(of_batcher);
-            all.2[place] = Some(of_reader);
+            Self::start(site, plan, record, commit_tail, control, &mut all);
         }
         all
     }
@@ -73,21 +75,39 @@ impl SimService {
         record: Arc<ServiceRecord>,
         commit_tail: &CommitTail,
         control: &Control,
-    ) -> (Self, (String, BatcherServiceRings), ReaderServiceRings) {
+        all: &mut Started,
+    ) {
         let kind = plan.kind;
         let is_woken = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_woken);
         let wake = WakeHandle::new(move || flag.store(true, Ordering::Relaxed));
-        let AllServiceRings { of_batcher, of_reader, of_runner: rings } =
-            service_rings(WakeHandle::none(), WakeHandle::none(), wake.clone(), commit_tail.clone());
-        let run_save: RunSave = |write| {
+        let agents = AgentWakes {
+            batcher: WakeHandle::none(),
+            reader: WakeHandle::none(),
+            dispatcher: WakeHandle::none(),
+        };
+        let AllServiceRings { of_batcher, of_reader, of_dispatcher, of_runner } =
+            service_rings(agents, wake.clone(), commit_tail.clone());
+        let run_save: RunSave = Box::new(|write| {
             BEGUN.set(Some(write));
             Ok(())
-        };
-        let name = plan.name.clone();
-        let limits = site.shape.batcher.service;
-        let runner =
-            ServiceRunner::new(plan, site.id, limits, rings, Default::default(), run_save, control.clone());
+        });
+        all.of_batcher[kind as usize] =
+            Some(LocalParts { name: plan.name.clone(), version: String::new(), rings: of_batcher });
+        all.of_reader[kind as usize] = Some(of_reader);
+        if kind == ServiceKind::Program {
+            all.of_dispatcher = Some(of_dispatcher);
+        }
+        let snapshots = record.files_of(site.id, site.incarnation);
+        let surroundings = Surroundings { markers: Default::default(), snapshots, run_save };
+        let runner = ServiceRunner::new(
+            plan,
+            site.id,
+            site.shape.batcher.service,
+            of_runner,
+            surroundings,
+            control.clone(),
+        );
         let mut prng = Prng::new(!site.seed ^ kind as u64);
         let now_ns = site.world.borrow().now_ns();
         let delay_ns = [50_000, NS_PER_MS, 20 * NS_PER_MS][prng.below(3) as usize];
@@ -109,7 +129,7 @@ impl SimService {
             record,
             prng,
         };
-        (service, (name, of_batcher), of_reader)
+        all.services[kind as usize] = Some(service);
     }
 
     pub(super) fn due_ns(&self) -> Option<u64> {

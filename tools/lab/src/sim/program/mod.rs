@@ -1,6 +1,7 @@
 //! Programs that use the real client through its public API. They crash, and start again after each error.
 
 mod archive;
+mod call;
 mod cluster_id;
 mod consume;
 pub(super) mod draw;
@@ -44,6 +45,7 @@ const STOPPED_NS: u64 = 100 * NS_PER_MS;
 pub enum Kind {
     #[default]
     Publisher,
+    Caller,
     /// A subscriber of the node with the program's number.
     Subscriber,
     /// One of two programs of a consumer. Sometimes it crashes, or one of its requests is lost.
@@ -231,7 +233,8 @@ impl Record {
             // A correction of its state has ended it.
             Error::ConsumerFenced { .. } if matches!(self.kind, Kind::State { .. }) => {}
             // A late request of an earlier start can have opened the name again.
-            Error::Fenced { .. } if self.kind == Kind::Publisher && self.starts > 1 => {}
+            Error::Fenced { .. }
+                if matches!(self.kind, Kind::Publisher | Kind::Caller) && self.starts > 1 => {}
             // The cluster forgets a name until it has an event.
             Error::IdentityExpired { .. } if self.acknowledged == 0 => {}
             Error::TooManyProducers { .. } if causes.has_many_names => {}
@@ -340,6 +343,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             }
             Kind::KafkaAdmin => (kafka_admin::run(machine, &cluster), 1),
             Kind::Publisher => (publish::run(machine, &cluster), 600),
+            Kind::Caller => (call::run(machine, &cluster), 600),
             Kind::Subscriber => (subscribe::run(machine, &cluster), 50),
             Kind::Table => (table::write_and_read(machine, &cluster, nodes), 100),
             Kind::Reader { is_shared } => (read::run(machine, &cluster, is_shared), 600),

@@ -22,7 +22,7 @@ pub use commit_reader::CommitReader;
 pub use inputs::Inputs;
 pub use operator::{Job, Operator, OperatorCounts};
 pub use publisher::{Publisher, PublisherPlan};
-pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter};
+pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter, reply_prefix};
 pub use short_subscriber::ShortSubscriber;
 
 use super::invariants::tables::{FILLER, ROWS, STATE};

@@ -501,6 +501,8 @@ impl Publisher {
             | PublishErrorCode::TablesFull
             | PublishErrorCode::TablesBehind
             | PublishErrorCode::BadTime
+            | PublishErrorCode::NoService
+            | PublishErrorCode::ServiceNotReady
             | PublishErrorCode::EventTooLarge { .. } => Step::Fail(Violation::new(
                 "acknowledged events are durable",
                 format!("p{} with identity {:?} was refused: {code:?}", self.producer, self.identity),

@@ -13,9 +13,11 @@ use parking_lot::Mutex;
 use super::is_consumer;
 use super::{ALARMS, REMINDERS};
 use crate::sim::invariants::ROWS;
+use crate::sim::node::snapshot_files::MemoryFiles;
 use tercet::agent::service::ServicePlan;
 use tercet::base::checksum::{fold64, hash64};
-use tercet::entry::LATER_PREFIX;
+use tercet::base::ids::{Incarnation, NodeId};
+use tercet::entry::{LATER_PREFIX, REPLY_ATTRIBUTE};
 use tercet::service::plan_service;
 use tercet::{Due, Event, Outputs, Service, StoredEvent};
 
@@ -25,7 +27,12 @@ const ACCOUNTS: u64 = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ServiceKind {
-    Correct,
+    /// Equal states have equal bytes.
+    Sorted,
+    /// Each instance saves the accounts in another order.
+    Shuffled,
+    /// Like `Shuffled`, but it has `hash`.
+    Hashed,
     /// Its outputs depend on the order of a `HashMap`.
     HashMap,
 }
@@ -42,6 +49,18 @@ pub struct ServiceRecord {
     pub saves: AtomicU64,
     /// Their closures wait, and no service hangs in another way.
     pub holds_saves: AtomicBool,
+    files: Mutex<BTreeMap<(NodeId, Incarnation), Arc<MemoryFiles>>>,
+    wrong: Mutex<Option<WrongNode>>,
+}
+
+/// A node whose service doesn't count one event. No output shows that.
+#[derive(Debug)]
+struct WrongNode {
+    id: NodeId,
+    has_skipped: bool,
+    /// Its last state.
+    offset: u64,
+    state: u64,
 }
 
 impl ServiceRecord {
@@ -50,7 +69,38 @@ impl ServiceRecord {
         self.difference.lock().clone()
     }
 
-    fn note(&self, offset: u64, state: u64) {
+    pub fn files_of(&self, node: NodeId, incarnation: Incarnation) -> Arc<MemoryFiles> {
+        Arc::clone(self.files.lock().entry((node, incarnation)).or_default())
+    }
+
+    pub fn skip_next_event(&self, id: NodeId) {
+        *self.wrong.lock() = Some(WrongNode { id, has_skipped: false, offset: 0, state: 0 });
+    }
+
+    pub fn is_wrong(&self, node: NodeId) -> bool {
+        self.wrong.lock().as_ref().is_some_and(|wrong| wrong.id == node)
+    }
+
+    /// Whether the wrong node has the state of the others. `None`: that is not known yet.
+    pub fn is_wrong_node_right(&self) -> Option<bool> {
+        let wrong = self.wrong.lock();
+        let wrong = wrong.as_ref().filter(|wrong| wrong.has_skipped)?;
+        self.states.lock().get(&wrong.offset).map(|state| *state == wrong.state)
+    }
+
+    /// Whether this node skips the event that it applies now.
+    fn take_skip(&self, node: Option<NodeId>) -> bool {
+        let mut wrong = self.wrong.lock();
+        wrong
+            .as_mut()
+            .is_some_and(|wrong| Some(wrong.id) == node && !std::mem::replace(&mut wrong.has_skipped, true))
+    }
+
+    fn note(&self, node: Option<NodeId>, offset: u64, state: u64) {
+        if let Some(wrong) = self.wrong.lock().as_mut().filter(|wrong| Some(wrong.id) == node) {
+            *wrong = WrongNode { offset, state, ..*wrong };
+            return;
+        }
         if *self.states.lock().entry(offset).or_insert(state) != state {
             self.difference
                 .lock()
@@ -59,12 +109,28 @@ impl ServiceRecord {
     }
 }
 
-pub fn plan_counter(kind: ServiceKind, record: Arc<ServiceRecord>) -> ServicePlan {
+/// `node` is `None` for the reference of an invariant.
+pub fn plan_counter(kind: ServiceKind, record: Arc<ServiceRecord>, node: Option<NodeId>) -> ServicePlan {
     plan_service(SERVICE, move || {
         // Each `HashMap` has a random key. Here that comes from a count, so that runs can be repeated.
-        let key = (kind == ServiceKind::HashMap).then(|| record.created.fetch_add(1, Ordering::Relaxed));
-        Counter { balances: BTreeMap::new(), offset: 0, hash: 0, key, record: Arc::clone(&record) }
+        let key = record.created.fetch_add(1, Ordering::Relaxed);
+        Counter {
+            balances: BTreeMap::new(),
+            offset: 0,
+            hash: 0,
+            events: 0,
+            kind,
+            key,
+            node,
+            record: Arc::clone(&record),
+        }
     })
+}
+
+/// The beginning of the reply to a call.
+#[must_use]
+pub fn reply_prefix(offset: u64, sequence: u64) -> String {
+    format!("{offset} {sequence} ")
 }
 
 struct Counter {
@@ -72,7 +138,11 @@ struct Counter {
     offset: u64,
     /// The hash of all balances.
     hash: u64,
-    key: Option<u64>,
+    /// No output depends on this count.
+    events: u64,
+    kind: ServiceKind,
+    key: u64,
+    node: Option<NodeId>,
     record: Arc<ServiceRecord>,
 }
 
@@ -80,6 +150,10 @@ impl Counter {
     fn set(&mut self, account: u64, balance: u64) {
         let before = self.balances.insert(account, balance);
         self.hash ^= before.map_or(0, |before| fold64(account, before)) ^ fold64(account, balance);
+    }
+
+    fn note_state(&self) {
+        self.record.note(self.node, self.offset, fold64(self.hash, self.events));
     }
 
     fn first_in_hash_map(&self, key: u64) -> u64 {
@@ -96,10 +170,14 @@ impl Service for Counter {
         let balance = fold64(self.balances.get(&account).copied().unwrap_or_default(), draw);
         self.set(account, balance);
         self.offset = event.offset;
-        self.record.note(event.offset, self.hash);
+        self.events += u64::from(!self.record.take_skip(self.node));
+        self.note_state();
+        outputs.reply(format!("{}{:x}", reply_prefix(event.offset, event.sequence), self.hash))?;
         let count = if is_consumer(event.producer) { 0 } else { [0, 0, 0, 0, 0, 1, 1, 3][draw as usize % 8] };
+        // These outputs need two entries, so an election can come between them.
+        let count = if draw % 256 == 7 && event.attributes().any(|(name, _)| name == REPLY_ATTRIBUTE) { 1100 } else { count };
         for number in 0..count {
-            let first = self.key.map_or(0, |key| self.first_in_hash_map(key));
+            let first = if self.kind == ServiceKind::HashMap { self.first_in_hash_map(self.key) } else { 0 };
             outputs.send(Event::new("balances", &format!("{number} {first} {:x}", self.hash)))?;
         }
         // It competes with the conditions of programs.
@@ -121,15 +199,23 @@ impl Service for Counter {
     }
 
     fn query(&self, _request: &[u8]) -> Vec<u8> {
-        self.hash.to_le_bytes().to_vec()
+        [self.hash, self.offset, self.events].map(u64::to_le_bytes).concat()
+    }
+
+    fn hash(&self) -> Option<u64> {
+        (self.kind == ServiceKind::Hashed).then(|| fold64(self.hash, self.events))
     }
 
     fn save(&self) -> Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send> {
         self.record.saves.fetch_add(1, Ordering::Relaxed);
         let offset = self.offset;
-        let balances = self.balances.clone();
+        let events = self.events;
+        let mut balances = Vec::from_iter(self.balances.clone());
+        if matches!(self.kind, ServiceKind::Shuffled | ServiceKind::Hashed) {
+            balances.sort_by_key(|(account, _)| hash64(self.key, &account.to_le_bytes()));
+        }
         Box::new(move |out| {
-            writeln!(out, "{offset}")?;
+            writeln!(out, "{offset}\n{events}")?;
             balances.iter().try_for_each(|(account, balance)| writeln!(out, "{account} {balance}"))
         })
     }
@@ -138,11 +224,12 @@ impl Service for Counter {
         let text = io::read_to_string(state)?;
         let mut lines = text.lines();
         self.offset = lines.next().ok_or("no offset")?.parse()?;
+        self.events = lines.next().ok_or("no count")?.parse()?;
         for line in lines {
             let (account, balance) = line.split_once(' ').ok_or("no balance")?;
             self.set(account.parse()?, balance.parse()?);
         }
-        self.record.note(self.offset, self.hash);
+        self.note_state();
         self.record.loaded.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
