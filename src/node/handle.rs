@@ -1,7 +1,8 @@
 //! The public API for a node in the caller's process: [`NodeBuilder`], [`Node`] and [`NodeError`].
 //!
 //! A [`RunningNode`] needs regular calls, for example to restart after a repair. The caller should not have to make them. So the thread
-//! `supervisor` owns the running node, and [`Node`] only reads its state and asks it to stop.
+//! `supervisor` owns the running node, and [`Node`] only reads its state and asks it to stop. The supervisor also
+//! notifies systemd.
 //!
 //! This file also has the public constructors of [`Settings`], which return a [`NodeError`]. A start formats a new data directory if the
 //! caller asks for that, and logs what recovery has found.
@@ -14,6 +15,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::monitor::Monitor;
+use super::notify::ServiceManager;
 use super::{NodeFailure, RunningNode, StartReport, UnconfirmedTail, format};
 use crate::agent::service::ServicePlan;
 use crate::config::{ConfigError, Settings, SettingsBuilder};
@@ -115,6 +117,7 @@ pub struct NodeBuilder {
     settings: Settings,
     formats: bool,
     accepts_loss: bool,
+    notifies_systemd: bool,
     service: Option<BuiltService>,
     service_version: Option<String>,
 }
@@ -158,6 +161,17 @@ impl NodeBuilder {
         self
     }
 
+    /// Whether the node notifies systemd, if the variable `NOTIFY_SOCKET` is set. The default is true.
+    ///
+    /// The node sends `READY=1` when it is [ready](Node::is_ready) or repairs its log, `WATCHDOG=1` while its threads work, and
+    /// `STOPPING=1` when it stops. systemd takes each message as the state of the whole program. So pass false if your program sends its
+    /// own messages, or continues after its node has stopped. `tercet dev` waits for `READY=1` too.
+    #[must_use]
+    pub fn notify_systemd(mut self, notifies_systemd: bool) -> Self {
+        self.notifies_systemd = notifies_systemd;
+        self
+    }
+
     /// Sets the service. If `plan` is an error, or a service is already set, [`start`](Self::start) fails.
     pub(crate) fn with_service(mut self, plan: Result<ServicePlan, String>) -> Self {
         let second = "a cluster has only one service; put both state machines into one";
@@ -176,7 +190,7 @@ impl NodeBuilder {
     }
 
     pub(crate) fn start_on<D: Disk + Clone + 'static>(self, disk: D) -> Result<Node, NodeError> {
-        let Self { settings, formats, accepts_loss, service, service_version } = self;
+        let Self { settings, formats, accepts_loss, notifies_systemd, service, service_version } = self;
         let service = service
             .map(|BuiltService(AssertUnwindSafe(plan))| add_version(plan?, service_version))
             .transpose();
@@ -198,9 +212,13 @@ impl NodeBuilder {
                     log_start_report(&settings, &report);
                     Ok::<_, NodeError>(running)
                 })?;
+                let service_manager = match notifies_systemd {
+                    true => ServiceManager::from_environment(running.monitor()),
+                    false => ServiceManager::default(),
+                };
                 // The caller waits for this message, so the channel is open.
                 let _ = report_start.send(running.monitor().clone());
-                let outcome = supervise(running, &settings, &shared);
+                let outcome = supervise(running, service_manager, &settings, &shared);
                 shared.is_ready.store(false, Ordering::SeqCst);
                 outcome
             })
@@ -286,7 +304,14 @@ impl Node {
     /// A node with these settings.
     #[must_use]
     pub const fn builder(settings: Settings) -> NodeBuilder {
-        NodeBuilder { settings, formats: false, accepts_loss: false, service: None, service_version: None }
+        NodeBuilder {
+            settings,
+            formats: false,
+            accepts_loss: false,
+            notifies_systemd: true,
+            service: None,
+            service_version: None,
+        }
     }
 
     /// Whether the node accepts connections. The cluster may have no leader yet. A node with damaged log entries first
@@ -351,18 +376,26 @@ impl std::fmt::Debug for Node {
 /// Restarts the node when its log is repaired or damaged, until it fails or shall stop.
 fn supervise<D: Disk + Clone + 'static>(
     mut running: RunningNode<D>,
+    mut service_manager: ServiceManager,
     settings: &Settings,
     shared: &Shared,
 ) -> Result<(), NodeError> {
     while !shared.is_stopping.load(Ordering::SeqCst) && !running.is_ending() {
         let is_ready = running.is_ready();
         shared.is_ready.store(is_ready, Ordering::SeqCst);
+        if is_ready {
+            service_manager.report_running();
+        } else if running.monitor().is_repairing() {
+            service_manager.report_repairing();
+        }
         if let Some(report) = running.restart_if_needed()? {
             log_start_report(settings, &report);
             continue;
         }
         std::thread::park_timeout(if is_ready { CHECK_INTERVAL } else { START_CHECK_INTERVAL });
     }
+    // systemd learns of the stop before the shutdown, which can take some seconds.
+    drop(service_manager);
     running.shut_down().map_or(Ok(()), |fatal| Err(NodeFailure::Fatal(fatal).into()))
 }
 

@@ -17,6 +17,7 @@ mod error;
 mod format;
 mod handle;
 mod monitor;
+pub(crate) mod notify;
 mod open;
 mod open_files;
 mod repair;

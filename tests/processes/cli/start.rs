@@ -234,7 +234,7 @@ fn service_has_started_when_the_repair_begins() {
         socket.recv(&mut message).map(|count| String::from_utf8_lossy(&message[..count]).into_owned());
     child.kill().unwrap();
     child.wait().unwrap();
-    assert_eq!(received.unwrap(), "READY=1");
+    assert_eq!(received.unwrap(), "READY=1\nSTATUS=repairing damaged log entries");
 }
 
 /// The cores that the thread `name` of a process may use.

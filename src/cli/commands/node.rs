@@ -1,15 +1,12 @@
 //! `tercet node` runs one node until a signal arrives or the node fails.
 //!
-//! The node has its own threads. The main thread only watches it, reports its state to systemd, and stops it.
-
-mod notify;
+//! The node has its own threads. The main thread only watches it, and stops it.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 
-use self::notify::ServiceManager;
 use crate::Node;
 use crate::cli::args::node::{NodeOptions, explain_bad_dir_name, settings};
 use crate::cli::terminal::exit::Outcome;
@@ -55,7 +52,6 @@ pub fn run<D: Disk + Clone + 'static>(
     }
 
     let mut signals = node_signals()?;
-    let mut service_manager = ServiceManager::from_environment();
     let node =
         extend(Node::builder(settings.clone())).accept_loss(options.accept_loss).start_on(disk.clone())?;
     settings.leave_spinning_cores().into_iter().for_each(log_lines::move_thread);
@@ -63,26 +59,16 @@ pub fn run<D: Disk + Clone + 'static>(
     log_lines::set_leadership(move || monitor.leadership());
 
     let mut was_ready = false;
-    let mut has_started = false;
     while signals.pending().next().is_none() && !node.has_stopped() {
         let is_ready = node.is_ready();
         if is_ready && !was_ready {
             print_stderr("node is ready");
-        }
-        // A repair counts as a completed start, because it waits for other nodes, and could exceed the service manager's timeout.
-        if !has_started && (is_ready || node.monitor().is_repairing()) {
-            has_started = true;
-            service_manager.ready();
-        }
-        if node.monitor().is_alive() {
-            service_manager.ping();
         }
         was_ready = is_ready;
         std::thread::sleep(if is_ready { POLL_INTERVAL } else { START_POLL_INTERVAL });
     }
 
     tracing::info!("stopping");
-    service_manager.stopping();
     exit_at_second(signals);
     node.stop()?;
     tracing::info!("stopped");
