@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::Stdio;
+use tercet::cli::local::node_process::kill_with_parent;
 
 use crate::cluster::{
     TERCET, TestCluster, TestNode, read_ack_log, run, run_with, spawn, tercet, unused_address, wait_for,
@@ -626,7 +627,7 @@ fn environment_variables_replace_flags() {
     command.env("TERCET_SERVICE_HOST", "10.0.0.1").env("TERCET_PORT", "tcp://10.0.0.1:9001");
     let log = cluster.path("stderr");
     let stderr = fs::File::create(&log).unwrap();
-    let mut node = command.args(["node", "--die-with-parent"]).stderr(stderr).spawn().unwrap();
+    let mut node = kill_with_parent(&mut command).arg("node").stderr(stderr).spawn().unwrap();
     let stderr = wait_for("the node is ready or has ended", || {
         let stderr = fs::read_to_string(&log).unwrap();
         (stderr.contains("node is ready") || node.try_wait().unwrap().is_some()).then_some(stderr)

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::NodeId;
-use tercet::cli::local::node_process::NodeProcess;
+use tercet::cli::local::node_process::{NodeProcess, node_command};
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 
 #[allow(unused_imports)]
@@ -344,8 +344,8 @@ impl TestNode {
         self.stderr = Arc::default();
         let lines = Arc::clone(&self.stderr);
         let on_line = move |line: &str| lines.lock().expect("no panic").push(line.to_owned());
-        self.process =
-            NodeProcess::start(command, &self.config, arguments, on_line).expect("the binary starts");
+        let command = node_command(command, &self.config, arguments);
+        self.process = NodeProcess::start(command, None, on_line).expect("the binary starts");
     }
 
     /// Waits until the log contains `text`, and returns all of it. A line can arrive later than the answer to its request.
@@ -362,6 +362,8 @@ impl TestNode {
         if let Err(end) = self.process.wait_ready(Instant::now() + LIMIT) {
             panic!("node {} is not ready ({end:?}): {}", self.id, self.stderr());
         }
+        // Tests read the lines of the start, which can arrive after the notification.
+        self.wait_log("node is ready");
     }
 
     /// Waits until the node ends by itself, and returns its exit code.

@@ -1,7 +1,8 @@
 //! `tercet dev`: runs a local cluster until Ctrl-C.
 //!
-//! Each node is a child process, with its settings and data below one directory. A temporary directory is deleted at the end, unless
-//! the nodes did not stop cleanly, all nodes had stopped before the signal, or a node still runs.
+//! Each node is a child process: `tercet node`, or the user's program. It has its settings and data below one directory.
+//! A temporary directory is deleted at the end, unless the nodes did not stop cleanly, all nodes had stopped before the signal, or a
+//! node still runs.
 
 use std::io::ErrorKind::AddrInUse;
 use std::net::{Ipv4Addr, TcpListener};
@@ -20,7 +21,7 @@ use crate::base::shell::shell_word;
 use crate::base::units::counted;
 use crate::cli::args::node::check_new_dir;
 use crate::cli::local::certs::{DAY, Holder, create};
-use crate::cli::local::cluster::{NodePorts, NodeProcesses, Plan, wait_leader};
+use crate::cli::local::cluster::{NodePorts, NodeProcesses, Plan, Program, wait_leader};
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome};
 use crate::cli::terminal::interrupt::{stop_signals, wait_for_second};
 use crate::cli::terminal::output::{exit_after_stderr, print_stderr, print_stdout};
@@ -46,11 +47,16 @@ pub struct DevOptions {
     /// Accept only programs with a certificate. The directory `certs` in the data directory gets them
     #[arg(long)]
     pub tls: bool,
+    /// Run your own program for each node, such as one with a service. {} stands for the node's settings file: -- ./ledger node {}
+    #[arg(last = true, value_name = "COMMAND")]
+    pub command: Vec<String>,
 }
 
 const PEER_PORT_DISTANCE: u16 = 100;
 
 pub fn run(options: &DevOptions) -> Outcome {
+    let program = options.command.split_first().map(|(path, arguments)| Program::new(path, arguments));
+    let program = program.transpose()?;
     let mut signals = stop_signals()?;
     let temporary = match &options.data_dir {
         Some(_) => None,
@@ -85,18 +91,10 @@ pub fn run(options: &DevOptions) -> Outcome {
             .with_flag("--threads", "threads.mode", options.threads.as_ref()),
         quiet: false,
         certs: certs.clone(),
+        program,
     };
     let mut cluster = NodeProcesses::start(&plan)?;
-    cluster.wait_ready(Duration::from_secs(10))?;
-    let mut client = Cluster::at(&cluster.addresses())?;
-    if let Some(certs) = &certs {
-        // A node's file also works for clients.
-        let file = certs.join("node-1.pem");
-        client = client.with_tls_cert(&file)?;
-        let file = shell_word(file.display());
-        print_stderr(format_args!("in other terminals, run `export TERCET_TLS_CERT={file}`"));
-    }
-    wait_leader(&client, Duration::from_secs(10))?;
+    wait_for_start(&mut signals, &mut cluster, certs.as_deref())?;
     print_stdout(format_args!("cluster is ready: {} (data in {})\n", cluster.servers(), dir.display()))?;
 
     let kept = format!("the data is kept in {}", dir.display());
@@ -117,6 +115,27 @@ pub fn run(options: &DevOptions) -> Outcome {
         print_stderr(format_args!("tercet: a node that was started by hand still runs, so {kept}"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Waits until all nodes are ready, and have a leader.
+fn wait_for_start(
+    signals: &mut Signals,
+    cluster: &mut NodeProcesses,
+    certs: Option<&Path>,
+) -> Result<(), Failure> {
+    cluster.wait_ready(|| match signals.pending().next() {
+        Some(_) => Err(Failure::new(INTERRUPTED, "interrupted before the nodes were ready")),
+        None => Ok(()),
+    })?;
+    let mut client = Cluster::at(&cluster.addresses())?;
+    if let Some(certs) = certs {
+        // A node's file also works for clients.
+        let file = certs.join("node-1.pem");
+        client = client.with_tls_cert(&file)?;
+        let file = shell_word(file.display());
+        print_stderr(format_args!("in other terminals, run `export TERCET_TLS_CERT={file}`"));
+    }
+    wait_leader(&client, Duration::from_secs(10))
 }
 
 /// Lets a second signal print `line` and end the process, without waiting for the nodes.

@@ -26,9 +26,6 @@ pub struct RunOptions {
     /// DANGER: may permanently lose acknowledged events. Use only if the node's error message tells you to
     #[arg(long)]
     pub accept_loss: bool,
-    /// Exit when the parent process exits
-    #[arg(long, hide = true)]
-    pub die_with_parent: bool,
 }
 
 /// How often the main thread checks for signals and for a failed node.
@@ -41,10 +38,6 @@ pub fn run<D: Disk + Clone + 'static>(
     extend: crate::cli::ExtendNode,
     options: &RunOptions,
 ) -> Outcome {
-    if options.die_with_parent {
-        let signal = Some(rustix::process::Signal::KILL);
-        rustix::process::set_parent_process_death_signal(signal).map_err(std::io::Error::from)?;
-    }
     let settings = settings(&options.node)?;
     log_lines::set_format(settings.log_format, settings.node_id);
     if let Some(mistake) = explain_bad_dir_name(&settings.data_dir) {

@@ -3,22 +3,24 @@
 //! The nodes are child processes of this program, so that a command can kill a single node. Each node gets a configuration file and a
 //! data directory below the directory of the plan. Existing data directories are used again.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
 use super::cores::{confine, join_cores};
-use super::node_process::{NodeProcess, append_to};
+use super::node_process::{NodeProcess, POLL_INTERVAL, append_to, node_command};
 use super::ports::free_addresses;
 use crate::Cluster;
 use crate::base::ids::NodeId;
 use crate::base::settings::ThreadSettings;
+use crate::base::text::shown;
 use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::cli::terminal::output::print_stderr;
 use crate::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_PREFIX};
@@ -27,6 +29,37 @@ use crate::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_PREFIX
 pub struct NodePorts {
     pub client: u16,
     pub peer: u16,
+}
+
+/// A program with a node, and its arguments. It runs in the place of `tercet node`.
+#[derive(Clone)]
+pub struct Program {
+    path: String,
+    arguments: Vec<String>,
+}
+
+impl Program {
+    /// Stands for the node's configuration file in an argument.
+    const PLACEHOLDER: &str = "{}";
+
+    pub fn new(path: &str, arguments: &[String]) -> Result<Self, Failure> {
+        if !arguments.iter().any(|argument| argument.contains(Self::PLACEHOLDER)) {
+            return Err(Failure::usage(format!(
+                "no argument of '{}' contains {{}}; write {{}} where the program expects its settings file",
+                shown(path)
+            )));
+        }
+        Ok(Self { path: path.to_owned(), arguments: arguments.to_vec() })
+    }
+
+    fn to_command(&self, config: &Path) -> Command {
+        let mut command = Command::new(&self.path);
+        for argument in &self.arguments {
+            let parts: Vec<&OsStr> = argument.split(Self::PLACEHOLDER).map(OsStr::new).collect();
+            command.arg(parts.join(config.as_os_str()));
+        }
+        command
+    }
 }
 
 /// The cluster to start.
@@ -42,6 +75,8 @@ pub struct Plan {
     pub quiet: bool,
     /// Contains the nodes' certificates, if they use TLS.
     pub certs: Option<PathBuf>,
+    /// `None`: each node is a `tercet node`.
+    pub program: Option<Program>,
 }
 
 /// Where a node runs. The default leaves that to the kernel and to the node's settings.
@@ -58,6 +93,7 @@ pub struct LocalNode {
     pub client: SocketAddr,
     pub data_dir: PathBuf,
     pub process: NodeProcess,
+    program: Option<Program>,
     config: PathBuf,
     /// The file for the node's log messages. `None`: they go to the stderr of this process.
     log: Option<PathBuf>,
@@ -124,9 +160,10 @@ impl NodeProcesses {
             .chunks(2)
             .map(|pair| NodePorts { client: pair[0].port(), peer: pair[1].port() })
             .collect();
-        let plan = Plan { name, dir: dir.to_owned(), ports, sources, quiet: true, certs: None };
+        let plan =
+            Plan { name, dir: dir.to_owned(), ports, sources, quiet: true, certs: None, program: None };
         let mut cluster = Self::start_on(&plan, cores)?;
-        cluster.wait_ready(START_TIMEOUT)?;
+        cluster.wait_ready(|| Ok(()))?;
         wait_leader(&Cluster::at(&cluster.addresses())?, START_TIMEOUT)?;
         Ok(cluster)
     }
@@ -146,12 +183,28 @@ impl NodeProcesses {
         self.nodes.iter().map(|node| node.client).collect()
     }
 
-    pub fn wait_ready(&mut self, limit: Duration) -> Result<(), Failure> {
-        let deadline = Instant::now() + limit;
-        for node in &mut self.nodes {
-            node.wait_ready(deadline)?;
+    /// Waits until all nodes are ready. An error of `check_interrupt` ends the wait.
+    pub fn wait_ready(
+        &mut self,
+        mut check_interrupt: impl FnMut() -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        loop {
+            check_interrupt()?;
+            let mut are_all_ready = true;
+            // Each round looks at all nodes, because a node may wait for another node that has ended.
+            for node in &mut self.nodes {
+                match node.process.wait_ready(Instant::now()) {
+                    Ok(()) => {}
+                    Err(None) if Instant::now() < deadline => are_all_ready = false,
+                    Err(end) => return Err(node.explain_failed_start(end)),
+                }
+            }
+            if are_all_ready {
+                return Ok(());
+            }
+            std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(())
     }
 
     pub fn servers(&self) -> String {
@@ -235,6 +288,7 @@ fn prepare_node(
         client: own.client.to_listen(),
         data_dir,
         process: NodeProcess::default(),
+        program: plan.program.clone(),
         config,
         log,
         cores: cores.all.clone(),
@@ -251,7 +305,10 @@ fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
 
 impl LocalNode {
     pub fn start(&mut self) -> Result<(), Failure> {
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = match &self.program {
+            Some(program) => program.to_command(&self.config),
+            None => node_command(Command::new(std::env::current_exe()?), &self.config, &[]),
+        };
         // The configuration file already contains these values, and flags of `dev` must win over the environment.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with(VARIABLE_PREFIX) && name != "TERCET_LOG" {
@@ -264,24 +321,43 @@ impl LocalNode {
             Some(log) => Box::new(append_to(log)),
             None => Box::new(move |line| print_stderr(format_args!("node {id}: {line}"))),
         };
-        self.process = NodeProcess::start(command, &self.config, &[], on_line)?;
+        let program = shown(command.get_program().as_encoded_bytes());
+        self.process = NodeProcess::start(command, None, on_line).map_err(|error| {
+            let advice = match error.kind() {
+                ErrorKind::NotFound => "; build the program, or correct its path",
+                _ => "",
+            };
+            Failure::usage(format!("cannot start '{program}': {error}{advice}"))
+        })?;
         Ok(())
     }
 
     pub fn wait_ready(&mut self, deadline: Instant) -> Result<(), Failure> {
-        self.process.wait_ready(deadline).map_err(|end| {
-            let id = self.id;
-            let last_line = self.process.last_line();
-            match (end.and_then(|status| status.code()), end) {
-                (Some(code), _) => {
-                    Failure::new(code as u8, format!("node {id} exited with code {code}: {last_line}"))
+        self.process.wait_ready(deadline).map_err(|end| self.explain_failed_start(end))
+    }
+
+    /// `end` is `None` if the process still runs.
+    fn explain_failed_start(&self, end: Option<ExitStatus>) -> Failure {
+        let id = self.id;
+        let last_line = match self.process.last_line() {
+            line if line.is_empty() => "it has printed nothing".to_owned(),
+            line => format!("its last line: {line}"),
+        };
+        let Some(status) = end else {
+            let advice = match self.program {
+                Some(_) => {
+                    "; the program must start a node, and send READY=1 itself if it calls notify_systemd(false)"
                 }
-                (None, Some(status)) => Failure::new(FAILED, format!("node {id} ended with {status}")),
-                (None, None) => Failure::new(
-                    FAILED,
-                    format!("node {id} did not start in time; last log line: {last_line}"),
-                ),
-            }
-        })
+                None => "",
+            };
+            return Failure::new(
+                FAILED,
+                format!("node {id} did not become ready in time{advice}; {last_line}"),
+            );
+        };
+        // The exit codes of another program don't have the meanings of ours, and 0 would report a success.
+        let own_code = status.code().filter(|code| *code != 0 && self.program.is_none());
+        let code = own_code.map_or(FAILED, |code| code as u8);
+        Failure::new(code, format!("node {id} ended before it was ready ({status}); {last_line}"))
     }
 }

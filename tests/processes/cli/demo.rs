@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
+use tercet::cli::local::node_process::kill_with_parent;
 use tercet::cli::local::ports::free_addresses;
 
 use crate::cluster::{run, tercet};
@@ -31,7 +32,7 @@ fn demo_succeeds() {
 }
 
 /// A base port for three nodes: client ports from here, peer ports 100 above.
-fn free_base_port() -> u16 {
+pub fn free_base_port() -> u16 {
     let find = |_| {
         let free: Vec<u16> = free_addresses(103).expect("free ports").iter().map(SocketAddr::port).collect();
         (free[0] + 102 == free[102]).then_some(free[0])
@@ -107,7 +108,7 @@ fn dev_keeps_data_of_nodes_started_by_hand() {
         kill_process(nodes[0], Signal::KILL).unwrap();
         assert!(messages.any(|line| line.starts_with("node 1 stopped")));
         let mut by_hand = tercet();
-        by_hand.args(["node", "--die-with-parent", "--config", &format!("{dir}/node-1.toml")]);
+        kill_with_parent(&mut by_hand).args(["node", "--config", &format!("{dir}/node-1.toml")]);
         let mut by_hand = by_hand.stderr(Stdio::piped()).spawn().unwrap();
         let mut log = BufReader::new(by_hand.stderr.take().unwrap()).lines().map(Result::unwrap);
         assert!(log.any(|line| line == "node is ready"));

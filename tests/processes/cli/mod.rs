@@ -21,6 +21,7 @@ mod confirm;
 mod consumers;
 mod copies;
 mod demo;
+mod dev_programs;
 mod erasures;
 mod expiry;
 mod ids;

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::Stdio;
+use tercet::cli::local::node_process::kill_with_parent;
 
 use crate::cluster::{TERCET, TestCluster, run, run_with, spawn, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
@@ -432,13 +433,13 @@ fn ignored_signals_stay_ignored() {
     let start = |signal: &str, arguments: &[&str]| {
         let line = format!("trap '' {signal}; exec \"$@\"");
         let mut command = std::process::Command::new("sh");
-        command.args(["-c", &line, "sh"]).args(TERCET).args(arguments);
+        kill_with_parent(&mut command).args(["-c", &line, "sh"]).args(TERCET).args(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
     };
     let pid = |child: &std::process::Child| Pid::from_raw(child.id() as i32).unwrap();
     let config = cluster.nodes[0].config().to_owned();
     for (name, ignored, other) in [("INT", Signal::INT, Signal::TERM), ("TERM", Signal::TERM, Signal::INT)] {
-        let mut node = start(name, &["node", "--die-with-parent", "--config", &config]);
+        let mut node = start(name, &["node", "--config", &config]);
         cluster.leader();
         let topic = name.to_lowercase();
         let publish = ["publish", "--servers", &cluster.servers(), "--topic", &topic];

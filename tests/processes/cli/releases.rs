@@ -65,11 +65,10 @@ fn required(page: &str) -> BTreeMap<&str, Vec<String>> {
     let mut found = BTreeMap::new();
     for (command, help) in examples(part(page, "commands")) {
         let usage = help.lines().find_map(|line| line.strip_prefix("Usage: ")).expect("its usage");
+        // An optional part can have two words, as in `[-- <COMMAND>...]`.
+        let is_required = |word: &&str| !word.starts_with('[') && !word.ends_with(']');
         let words = without_names(usage.strip_prefix(command).expect("the command"));
-        found.insert(
-            command,
-            words.split_whitespace().filter(|word| !word.starts_with('[')).map(str::to_owned).collect(),
-        );
+        found.insert(command, words.split_whitespace().filter(is_required).map(str::to_owned).collect());
     }
     found
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use tercet::cli::local::node_process::kill_with_parent;
 
 use crate::cluster::{LIMIT, TERCET, TestCluster, run, run_with, tercet, wait_for};
 use crate::needs::{Skip, require, skip};
@@ -224,8 +225,8 @@ fn service_has_started_when_the_repair_begins() {
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(LIMIT)).unwrap();
     // The other node, which has the event, does not run.
-    let mut child = tercet()
-        .args(["node", "--die-with-parent", "--config", node.config()])
+    let mut child = kill_with_parent(&mut tercet())
+        .args(["node", "--config", node.config()])
         .env("NOTIFY_SOCKET", &path)
         .spawn()
         .unwrap();
@@ -286,7 +287,7 @@ fn only_a_closed_terminal_stops_the_node() {
     let tercet = TERCET.join(" ");
     let config = cluster.nodes[0].config();
     let pid_file = cluster.path("pid");
-    let node = format!("{tercet} node --die-with-parent --config {config} > /dev/null 2>&1");
+    let node = format!("setpriv --pdeathsig KILL {tercet} node --config {config} > /dev/null 2>&1");
     for (has_terminal, prefix, stops) in [(true, "", true), (true, "nohup", false), (false, "", false)] {
         let line = format!("echo $$ > {}; exec {prefix} {node}", pid_file.display());
         let in_terminal = ["script", "--quiet", "--return", "--command", &line, "/dev/null"];

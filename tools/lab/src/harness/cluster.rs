@@ -13,7 +13,7 @@ use tercet::NodeError;
 use tercet::base::address::Address;
 use tercet::base::ids::NodeId;
 use tercet::base::settings::{IdleStrategy, ThreadSettings};
-use tercet::cli::local::node_process::{NodeProcess, append_to};
+use tercet::cli::local::node_process::{NodeProcess, append_to, node_command};
 use tercet::cli::local::ports::free_addresses;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 use tercet::entry::Durability;
@@ -664,7 +664,13 @@ impl Node {
         if let Some(bug) = self.bug {
             command.env(BUG_VARIABLE, bug);
         }
-        self.process = NodeProcess::start(command, &self.config, flags, append_to(&self.log))?;
+        // A prefix can put the node into another network namespace.
+        let notify_file = (!self.prefix.is_empty()).then(|| self.config.with_extension("notify"));
+        if let Some(stale) = notify_file.as_ref().filter(|file| file.exists()) {
+            fs::remove_file(stale)?;
+        }
+        let command = node_command(command, &self.config, flags);
+        self.process = NodeProcess::start(command, notify_file.as_deref(), append_to(&self.log))?;
         Ok(())
     }
 
