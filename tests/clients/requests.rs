@@ -37,7 +37,10 @@ enum Language {
 fn page_shows_the_rust_program() {
     let cluster = || Cluster::new(&variable("TERCET_SERVERS")).expect("addresses");
     match std::env::var(ROLE).as_deref() {
-        Ok("desk") => recipe::run_desk(cluster()).expect("it runs until it is killed"),
+        Ok("desk") => recipe::run_desk(cluster(), recipe::execute).expect("it runs until it is killed"),
+        Ok("broken desk") => {
+            recipe::run_desk(cluster(), execute_with_bugs).expect("it runs until it is killed")
+        }
         Ok(_) => drive(&cluster()),
         Err(_) => {
             let trim = |text: &str| text.lines().map(str::trim).collect::<String>();
@@ -46,6 +49,23 @@ fn page_shows_the_rust_program() {
         }
     }
 }
+
+/// Like `BROKEN_DESK`.
+fn execute_with_bugs(id: &str, body: &[u8]) -> Result<String, Box<dyn std::error::Error>> {
+    match body {
+        b"0" => Err("a bug".into()),
+        b"00" => panic!("a bug"),
+        _ => recipe::execute(id, body),
+    }
+}
+
+/// A worker whose `execute` fails at the quantity 0.
+const BROKEN_DESK: &str = "
+import desk
+execute = desk.execute
+desk.execute = lambda id, body: 1 / int(body) and execute(id, body)
+desk.main()
+";
 
 fn variable(name: &str) -> String {
     std::env::var(name).expect("the test has set it")
@@ -157,6 +177,9 @@ fn assert_logged(nodes: &TestCluster, mut results: Vec<String>, count: usize) {
     events.end_before(client.last_offset().expect("a leader").expect("events") + 1);
     let mut logged = Vec::new();
     while let Some(event) = events.next(Duration::MAX).expect("a node") {
+        if event.is_expiry() {
+            continue;
+        }
         let (_, key) = event.attributes().find(|(name, _)| *name == "key").expect("a row");
         let id = String::from_utf8_lossy(key).replace(EXPIRY, "");
         let row = String::from_utf8_lossy(event.body);
@@ -217,13 +240,16 @@ fn python_caller_gets_each_answer() {
 mod deep {
     use std::time::UNIX_EPOCH;
 
-    use tercet::Event;
+    use rustix::process::Signal;
+    use tercet::{DueTime, Event, Settings};
 
     use super::{
-        Cluster, Driver, EXPIRY, Language, PATIENT_MS, StartAt, TestCluster, assert_logged, check_recipe, fs,
-        program, spawn_program, start_desk, wait_for, write_programs,
+        BROKEN_DESK, Cluster, Driver, Duration, EXPIRY, Language, PATIENT_MS, Running, StartAt, TestCluster,
+        assert_logged, check_recipe, fs, program, recipe, rust_program, spawn_program, start_desk, wait_for,
+        write_programs,
     };
     use crate::cluster::{LIMIT, run};
+    use crate::needs::require;
 
     const LANGUAGES: [Language; 2] = [Language::Python, Language::Rust];
     const ROUNDS: usize = 20;
@@ -235,15 +261,15 @@ mod deep {
     }
 
     /// Publishes without a caller's checks.
-    fn publish(client: &Cluster, topic: &str, id: &str) -> u64 {
+    fn publish(client: &Cluster, topic: &str, id: &str, body: &str) -> u64 {
         let mut publisher = client.anonymous_publisher().expect("a leader");
-        let ack = publisher.publish(Event::new(topic, "1").with_attributes(&[("key", id.as_bytes())]));
+        let ack = publisher.publish(Event::new(topic, body).with_attributes(&[("key", id.as_bytes())]));
         ack.expect("a leader").offset.expect("a recent event")
     }
 
     /// Returns the error of the event's dead letter. The earlier events of this id are then handled.
-    fn publish_rejected(client: &Cluster, topic: &str, id: &str) -> String {
-        let offset = publish(client, topic, id);
+    fn publish_rejected(client: &Cluster, id: &str, body: &str) -> String {
+        let offset = publish(client, "requests", id, body);
         let mut letters = client.subscribe(StartAt::Offset(offset), "desk.dead-letter").expect("a node");
         loop {
             let letter = letters.next(LIMIT).expect("a node").expect("a dead letter");
@@ -273,8 +299,10 @@ mod deep {
                     .expect_code(0);
                 desk = start_desk(&nodes, language);
                 for id in ["a", "b"].map(|name| format!("{name}{EXPIRY}")) {
-                    publish(&client, "requests", &id);
-                    assert!(publish_rejected(&client, "desk.forget", &id).contains("has not expired"));
+                    // The id has not expired, so its row must stay.
+                    publish(&client, "desk.forget", &id, "");
+                    publish(&client, "requests", &id, "1");
+                    assert!(publish_rejected(&client, &id, &"1".repeat(65_537)).contains("over 64 KiB"));
                 }
                 assert_logged(&nodes, results.clone(), 2);
             }
@@ -296,9 +324,8 @@ mod deep {
             let _desk = start_desk(&nodes, language);
             let mut caller = Driver::start(&nodes, language, PATIENT_MS);
             caller.expect("old@1 1", "accepted");
-            // The timer would take a day.
-            publish(&client, "desk.forget", "old@1");
-            assert!(publish_rejected(&client, "requests", "old@1").contains("has expired"));
+            publish(&client, "desk.forget", "old@1", "");
+            assert!(publish_rejected(&client, "old@1", "1").contains("has expired"));
             caller.expect("old@1 1", "Forgotten");
             caller.expect("new 1", "accepted");
             for name in ["desk.done", "tercet.later.desk.forget"] {
@@ -308,26 +335,143 @@ mod deep {
         }
     }
 
-    #[test]
-    fn unexpected_error_is_no_refusal() {
-        let nodes = TestCluster::start(1);
-        write_programs(&nodes);
-        let broken = "import desk\ndesk.execute = lambda id, body: 1 / 0\ndesk.main()";
-        fs::write(nodes.path("broken.py"), broken).expect("a writable directory");
-        let _desk = spawn_program(program(&nodes.path("broken.py")).env("TERCET_SERVERS", nodes.servers()));
-        let id = format!("a@{}", UNIX_EPOCH.elapsed().expect("a clock").as_secs() + 3);
-        let client = Cluster::new(&nodes.servers()).expect("addresses");
-        assert!(publish_rejected(&client, "requests", &id).contains("has expired"));
-        Driver::start(&nodes, Language::Rust, PATIENT_MS).expect(&format!("{id} 1"), "Forgotten");
+    fn unix_seconds() -> u64 {
+        UNIX_EPOCH.elapsed().expect("a clock").as_secs()
     }
 
-    /// The read of the state ends after the expiry.
+    fn count_rows(client: &Cluster, table: &str) -> usize {
+        client.table(table).and_then(|mut table| table.list("")).expect("a leader").len()
+    }
+
+    /// Restarts the node with a clock that is ahead, and waits until all ids are deleted.
+    fn skip_time(nodes: &mut TestCluster, client: &Cluster, time: Duration) {
+        require(&["faketime"]);
+        nodes.nodes[0].kill();
+        nodes.nodes[0].start_with_wrong_clock(&format!("+{}", time.as_secs()));
+        wait_for("only the mark is left", || {
+            let tables = client.tables().expect("a leader");
+            tables.iter().all(|table| table.name == "desk.forgotten").then_some(())
+        });
+    }
+
+    /// Each request of a sample takes its space for a known time. So the sample shows the size of the tables at any rate.
+    #[test]
+    fn default_tables_hold_100_requests_a_second() {
+        const RATE: u64 = 100;
+        const SAMPLE: u64 = 300;
+        let lifetime = Duration::from_secs(600);
+        for language in LANGUAGES {
+            let mut nodes = TestCluster::start(1);
+            write_programs(&nodes);
+            let client = Cluster::new(&nodes.servers()).expect("addresses");
+            let _desk = start_desk(&nodes, language);
+            let mut caller = Driver::start(&nodes, language, PATIENT_MS);
+            let expiry = unix_seconds() + lifetime.as_secs();
+            // The names are as long as a UUID.
+            (0..SAMPLE).for_each(|number| caller.send(&format!("{number:036}@{expiry} {number:01500}")));
+            assert_logged(&nodes, caller.wait_all(), SAMPLE as usize);
+
+            let end = UNIX_EPOCH + Duration::from_secs(expiry) + recipe::GRACE;
+            let replies = client.table("replies").and_then(|mut table| table.list("")).expect("a leader");
+            assert!(replies.iter().all(|row| row.expiry == Some(DueTime::At(end))));
+            let bytes: u64 = client.tables().expect("a leader").iter().map(|table| table.bytes).sum();
+            let kept = lifetime + recipe::GRACE;
+            let needed = bytes / SAMPLE * RATE * kept.as_secs();
+            let limit = Settings::from_file(nodes.nodes[0].config()).expect("settings").tables.bytes_max;
+            // `tercet status` warns from 80 % on.
+            assert!(needed < limit * 8 / 10, "{needed} of {limit} bytes");
+            skip_time(&mut nodes, &client, kept);
+        }
+    }
+
+    /// The node's clock is an hour ahead, so the id is deleted. Then all clocks show a time before its expiry again.
+    #[test]
+    fn wrong_clock_executes_no_id_twice() {
+        for language in LANGUAGES {
+            let mut nodes = TestCluster::start(1);
+            write_programs(&nodes);
+            let client = Cluster::new(&nodes.servers()).expect("addresses");
+            let desk = start_desk(&nodes, language);
+            let expiry = unix_seconds() + 600;
+            let id = format!("a@{expiry}");
+            let first = Driver::start(&nodes, language, PATIENT_MS).expect(&format!("{id} 1"), "accepted");
+            // Another worker deletes the id, so the first worker must read the mark again.
+            desk.signal(Signal::STOP);
+            let other = start_desk(&nodes, language);
+            skip_time(&mut nodes, &client, Duration::from_secs(3600));
+            drop(other);
+            desk.signal(Signal::CONT);
+            nodes.nodes[0].kill();
+            nodes.nodes[0].start();
+
+            assert!(publish_rejected(&client, &id, "1").contains("has expired"));
+            let mut caller = Driver::start(&nodes, language, PATIENT_MS);
+            caller.expect(&format!("{id} 1"), "Forgotten");
+            let later = caller.expect(&format!("b@{} 1", expiry + 1), "accepted");
+            assert_logged(&nodes, vec![first, later], 2);
+        }
+    }
+
+    fn start_broken_desk(nodes: &TestCluster, language: Language) -> Running {
+        fs::write(nodes.path("broken.py"), BROKEN_DESK).expect("a writable directory");
+        let mut command = match language {
+            Language::Python => program(&nodes.path("broken.py")),
+            Language::Rust => rust_program("broken desk"),
+        };
+        spawn_program(command.env("TERCET_SERVERS", nodes.servers()))
+    }
+
+    /// The failing requests never expire, so a request that waited behind one would never get its reply.
+    #[test]
+    fn failing_requests_hold_up_no_others() {
+        for language in LANGUAGES {
+            let nodes = TestCluster::start(1);
+            write_programs(&nodes);
+            let client = Cluster::new(&nodes.servers()).expect("addresses");
+            let broken = start_broken_desk(&nodes, language);
+            // Each request comes twice, as after a timeout.
+            for number in (0..20).chain(0..20) {
+                publish(&client, "requests", &format!("bug{number}{EXPIRY}"), ["0", "00"][number % 2]);
+            }
+            let mut caller = Driver::start(&nodes, language, PATIENT_MS);
+            (0..200).for_each(|number| caller.send(&format!("{number} 1")));
+            assert_logged(&nodes, caller.wait_all(), 200);
+            assert!(count_rows(&client, "tercet.later.requests") <= 20);
+            assert_eq!(nodes.read(0, "desk.dead-letter"), b"");
+
+            // A corrected worker answers the requests, although no caller repeats them.
+            drop(broken);
+            let _desk = start_desk(&nodes, language);
+            wait_for("all replies", || (count_rows(&client, "replies") == 220).then_some(()));
+        }
+    }
+
+    #[test]
+    fn unexpected_error_is_no_refusal() {
+        for language in LANGUAGES {
+            let nodes = TestCluster::start(1);
+            write_programs(&nodes);
+            let _desk = start_broken_desk(&nodes, language);
+            let mut caller = Driver::start(&nodes, language, PATIENT_MS);
+            caller.expect("first 1", "accepted");
+            let id = format!("a@{}", unix_seconds() + 3);
+            let client = Cluster::new(&nodes.servers()).expect("addresses");
+            let offset = publish(&client, "requests", &id, "0");
+            let mut letters = client.subscribe(StartAt::Offset(offset), "desk.dead-letter").expect("a node");
+            let letter = letters.next(LIMIT).expect("a node").expect("a dead letter");
+            assert!(letter.attributes().any(|(_, value)| value.starts_with(b"the id has expired")));
+            caller.expect(&format!("{id} 0"), "Forgotten");
+        }
+    }
+
+    /// The last read ends after the expiry.
     const SLOW_READ: &str = r#"
 import time, unittest.mock, desk, tercet
 expiry = int(time.time()) + 2
 event = unittest.mock.Mock(key=b"a@%d" % expiry, body=b"1", topic="requests", written_ns=0)
-outputs = unittest.mock.Mock(get=lambda *_: time.sleep(2))
-unittest.TestCase().assertRaisesRegex(tercet.Reject, "has expired", desk.handle, event, outputs)
+outputs = unittest.mock.Mock(get=lambda *_: None)
+forgotten = unittest.mock.Mock(get=lambda *_: time.sleep(2))
+unittest.TestCase().assertRaisesRegex(tercet.Reject, "has expired", desk.Desk(forgotten).handle, event, outputs)
 "#;
 
     #[test]

@@ -4,25 +4,31 @@
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::panic::catch_unwind;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tercet::{
-    Cluster, Due, Event, Outputs, Reject, SharedPublisher, StartAt, StoredEvent, Subscriber, Table,
+    Cluster, Due, Event, Outputs, Reject, Row, SharedPublisher, StartAt, StoredEvent, Subscriber, Table,
 };
 
 const REQUESTS: &str = "requests";
 const REPLIES: &str = "replies";
 const DONE: &str = "desk.done";
 const FORGET: &str = "desk.forget";
-/// Rows outlast their id by this time, because clocks differ.
-const MARGIN: Duration = Duration::from_secs(86_400);
+/// The row `expiry` of this table has the highest expiry of all deleted ids.
+const FORGOTTEN: &str = "desk.forgotten";
+/// A caller can fetch its reply for this long after the expiry.
+pub const GRACE: Duration = Duration::from_secs(300);
 const REPLY_BYTES_MAX: usize = 1_000_000;
 
-fn key_of<'a>(event: &StoredEvent<'a>) -> &'a [u8] {
-    event.attributes().find_map(|(name, value)| (name == "key").then_some(value)).unwrap_or_default()
+/// Gets the id and the body of a request, and returns the reply.
+pub type Execute = fn(&str, &[u8]) -> Result<String, Box<dyn Error>>;
+
+fn attribute<'a>(event: &StoredEvent<'a>, wanted: &str) -> &'a [u8] {
+    event.attributes().find_map(|(name, value)| (name == wanted).then_some(value)).unwrap_or_default()
 }
 
 /// `parse` alone would also accept a sign.
@@ -31,8 +37,8 @@ fn parse_digits(text: &str, digits_max: usize) -> Option<u32> {
     text.parse().ok().filter(|_| is_plain)
 }
 
-/// Returns the expiry.
-fn check_request(id: &str, body: &[u8]) -> Result<SystemTime, &'static str> {
+/// Returns the expiry, in Unix seconds.
+fn check_request(id: &str, body: &[u8]) -> Result<u64, &'static str> {
     const BAD_ID: &str = "bad id: use NAME@UNIX_SECONDS, with 1 to 200 of A-Z a-z 0-9 _ . / - as the name";
     let (name, expiry) = id.split_once('@').ok_or(BAD_ID)?;
     let expiry = parse_digits(expiry, 10).ok_or(BAD_ID)?;
@@ -43,7 +49,13 @@ fn check_request(id: &str, body: &[u8]) -> Result<SystemTime, &'static str> {
     if body.len() > 65_536 {
         return Err("the request has over 64 KiB; send less");
     }
-    Ok(UNIX_EPOCH + Duration::from_secs(expiry.into()))
+    Ok(expiry.into())
+}
+
+/// Ids that expire up to the mark may have been deleted. `row` is that of [`FORGOTTEN`].
+fn parse_mark(row: Option<&Row>) -> u64 {
+    // If the row is not a number, any id may have been deleted.
+    row.map_or(0, |row| String::from_utf8_lossy(&row.value).parse().unwrap_or(u64::MAX))
 }
 
 /// The row of a reply begins with these bytes, so that a caller notices a reused id.
@@ -51,58 +63,124 @@ fn quote_request(body: &[u8]) -> Vec<u8> {
     [format!("{}:", body.len()).as_bytes(), body].concat()
 }
 
-/// Your work. [`Reject`] refuses the request for good. After another error, the worker retries.
-fn execute(_id: &str, body: &[u8]) -> Result<String, Box<dyn Error>> {
+/// Your work. [`Reject`] refuses the request for good. After another error or a panic, the worker retries later.
+pub fn execute(_id: &str, body: &[u8]) -> Result<String, Box<dyn Error>> {
     let Some(quantity) = parse_digits(&String::from_utf8_lossy(body), 9) else {
         return Err(Reject::new("expected a quantity").into());
     };
     Ok(format!("accepted {quantity} at {}", UNIX_EPOCH.elapsed()?.as_nanos()))
 }
 
-fn handle(event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
-    let id = &*String::from_utf8_lossy(key_of(&event));
-    let expiry = check_request(id, event.body).map_err(Reject::new)?;
-    // This call can wait through an outage, so the clock is read after it.
-    let is_done = outputs.get(DONE, id)?.is_some();
-    // The event's time alone is not enough: after a reset of the consumer, an expired request would look valid again.
-    let now = SystemTime::now().max(UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns));
-    if event.topic == FORGET {
-        if now < expiry {
-            return Err(Reject::new("the id has not expired, so its row stays; retry later").into());
-        }
-        outputs.delete(DONE, id)?;
-        return Ok(());
-    }
-    if is_done {
-        return Ok(());
-    }
-    let Ok(time_left) = expiry.duration_since(now) else {
-        return Err(Reject::new("the id has expired; look for the result in your own records").into());
-    };
+struct Desk {
+    forgotten: Table,
+    /// Covers all ids that were deleted in this worker's partitions. `None`: it must be read.
+    mark: Option<u64>,
+    execute: Execute,
+}
 
-    let outcome = match execute(id, event.body) {
-        Ok(reply) => format!("+{reply}"),
-        Err(refusal) if refusal.is::<Reject>() => format!("-{refusal}"),
-        Err(error) => return Err(error),
-    };
-    let mut reply = [quote_request(event.body), outcome.into_bytes()].concat();
-    if reply.len() > REPLY_BYTES_MAX {
-        eprintln!("the reply to '{id}' is too large, so its caller gets Forgotten");
-        reply.clear();
+impl Desk {
+    fn handle(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
+        if outputs.is_takeover() {
+            self.mark = None;
+        }
+        let id = &*String::from_utf8_lossy(attribute(&event, "key"));
+        let expiry = check_request(id, event.body).map_err(Reject::new)?;
+        if event.topic == FORGET {
+            return Ok(self.forget(&event, id, expiry, outputs)?);
+        }
+        if outputs.get(DONE, id)?.is_some() {
+            return Ok(());
+        }
+        // The reads can wait through an outage, so the clock is read after them.
+        if expiry <= self.load_mark()? || seconds_left(&event, expiry) == 0 {
+            return Err(Reject::new("the id has expired; look for the result in your own records").into());
+        }
+
+        // Rows of a state can't expire, so a timer deletes the id. This call can fail, so it comes before the work.
+        let end = UNIX_EPOCH + Duration::from_secs(expiry) + GRACE;
+        let key = [("key", id.as_bytes())];
+        outputs.send_later(Event::new(FORGET, "").with_attributes(&key), Due::at(end).named(id))?;
+        let execute = self.execute;
+        let outcome = match catch_unwind(|| execute(id, event.body)).unwrap_or_else(|_| Err("panic".into())) {
+            Ok(reply) => format!("+{reply}"),
+            Err(refusal) if refusal.is::<Reject>() => format!("-{refusal}"),
+            Err(error) => {
+                eprintln!("request '{id}' has failed, and will be retried: {error}");
+                return Ok(retry_later(&event, id, expiry, outputs)?);
+            }
+        };
+        let mut reply = [quote_request(event.body), outcome.into_bytes()].concat();
+        if reply.len() > REPLY_BYTES_MAX {
+            eprintln!("the reply to '{id}' is too large, so its caller gets Forgotten");
+            reply.clear();
+        }
+        outputs.put_expiring(REPLIES, id, reply, end)?;
+        outputs.put(DONE, id, "")?;
+        Ok(())
     }
-    outputs.put_expiring(REPLIES, id, reply, time_left + MARGIN)?;
-    // Rows of a state can't expire, so a timer deletes this one.
-    outputs.put(DONE, id, "")?;
-    let key = [("key", id.as_bytes())];
-    outputs.send_later(Event::new(FORGET, "").with_attributes(&key), Due::after(time_left + MARGIN))?;
-    Ok(())
+
+    fn load_mark(&mut self) -> Result<u64, tercet::Error> {
+        let mark = match self.mark {
+            Some(mark) => mark,
+            None => parse_mark(self.forgotten.get("expiry")?.as_ref()),
+        };
+        Ok(*self.mark.insert(mark))
+    }
+
+    fn forget(
+        &mut self,
+        event: &StoredEvent<'_>,
+        id: &str,
+        expiry: u64,
+        outputs: &mut Outputs,
+    ) -> Result<(), tercet::Error> {
+        if seconds_left(event, expiry) > 0 {
+            let key = [("key", id.as_bytes())];
+            return outputs
+                .send_later(Event::new(FORGET, "").with_attributes(&key), Due::after(GRACE).named(id));
+        }
+        // The mark rises before the id is deleted, so no clock can make the request look new.
+        while self.mark.is_none_or(|mark| mark < expiry) {
+            let row = self.forgotten.get("expiry")?;
+            if *self.mark.insert(parse_mark(row.as_ref())) < expiry {
+                match self.forgotten.put_if("expiry", expiry.to_string(), row.map(|row| row.offset)) {
+                    Ok(_) | Err(tercet::Error::Conflict { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        outputs.delete(DONE, id)
+    }
+}
+
+/// The event's time alone is not enough, because an event can wait for long.
+fn seconds_left(event: &StoredEvent<'_>, expiry: u64) -> u64 {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().max(Duration::from_nanos(event.written_unix_ns));
+    expiry.saturating_sub(now.as_secs())
+}
+
+/// A retry of the consumer would hold up later requests. The timer has a name, so a caller's repetitions add no timers.
+fn retry_later(
+    event: &StoredEvent<'_>,
+    id: &str,
+    expiry: u64,
+    outputs: &mut Outputs,
+) -> Result<(), tercet::Error> {
+    let last_pause = parse_digits(&String::from_utf8_lossy(attribute(event, "pause")), 9);
+    let pause = (2 * u64::from(last_pause.unwrap_or(0))).min(seconds_left(event, expiry)).max(1);
+    let pause_text = pause.to_string();
+    let attributes = [("key", id.as_bytes()), ("pause", pause_text.as_bytes())];
+    let due = Due::after(Duration::from_secs(pause)).named(id);
+    outputs.send_later(Event::new(REQUESTS, event.body).with_attributes(&attributes), due)
 }
 
 /// Answers requests. Any number of copies can run.
-pub fn run_desk(cluster: Cluster) -> Result<(), tercet::Error> {
-    let done = cluster.with_retry_forever(true).table(DONE)?;
-    // The expiry limits the attempts.
-    done.shared_consumer("desk", StartAt::Earliest, &[REQUESTS, FORGET])?.with_attempts(0).run(handle)
+pub fn run_desk(cluster: Cluster, execute: Execute) -> Result<(), tercet::Error> {
+    let cluster = cluster.with_retry_forever(true);
+    let mut desk = Desk { forgotten: cluster.table(FORGOTTEN)?, mark: None, execute };
+    let mut requests =
+        cluster.table(DONE)?.shared_consumer("desk", StartAt::Earliest, &[REQUESTS, FORGET])?;
+    requests.run(|event, outputs| desk.handle(event, outputs))
 }
 
 /// Why a request has no reply.
@@ -190,7 +268,8 @@ impl Caller {
         if self.cluster.table(DONE)?.get(id)?.is_some() {
             return Ok(self.cluster.table(REPLIES)?.get(id)?.map(|row| row.value).unwrap_or_default());
         }
-        if expiry <= SystemTime::now() {
+        let has_expired = UNIX_EPOCH + Duration::from_secs(expiry) <= SystemTime::now();
+        if has_expired || expiry <= parse_mark(self.cluster.table(FORGOTTEN)?.get("expiry")?.as_ref()) {
             return Err(CallError::Forgotten);
         }
         self.publisher.publish(Event::new(REQUESTS, body).with_attributes(&[("key", id.as_bytes())]))?;
@@ -218,7 +297,9 @@ fn read_replies(mut replies: Subscriber, waiting: &Weak<Mutex<Waiting>>) {
         let mut waiting = waiting.lock().expect("no thread panics with the lock");
         match next {
             Ok(Some(reply)) => {
-                for call in waiting.calls.values().filter(|call| call.id.as_bytes() == key_of(&reply)) {
+                for call in
+                    waiting.calls.values().filter(|call| call.id.as_bytes() == attribute(&reply, "key"))
+                {
                     call.inbox.send(reply.body.to_vec()).expect("a call keeps its inbox while it waits");
                 }
             }
@@ -238,7 +319,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let cluster = Cluster::new(&std::env::var("TERCET_SERVERS")?)?;
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
-        [command] if command == "desk" => run_desk(cluster)?,
+        [command] if command == "desk" => run_desk(cluster, execute)?,
         [command, id, quantity] if command == "call" => {
             let caller = Caller::open(cluster, Duration::from_secs(5))?;
             match caller.request(id, quantity.as_bytes()) {
