@@ -12,6 +12,7 @@ using fields = std::vector<std::string>;
 
 static std::optional<tercet::cluster> cluster;
 static std::optional<tercet::publisher> publisher;
+static std::optional<tercet::caller> caller;
 static std::optional<tercet::subscriber> subscriber;
 static std::optional<tercet::consumer> consumer;
 static std::optional<tercet::table> table;
@@ -145,6 +146,21 @@ static void open_reader(const std::string &name, std::string start, const std::s
     subscriber->end_before(end == "end" ? cluster->last_offset().value_or(0) + 1 : std::stoull(end));
 }
 
+/// The answer for the reply that `get` returns, or for the error of its call.
+static std::string show_reply(const std::function<std::optional<tercet::reply>()> &get) {
+  const auto begin = [](std::uint64_t sequence, std::optional<std::uint64_t> offset) {
+    return "ok " + std::to_string(sequence) + ' ' + std::to_string(offset.value_or(0));
+  };
+  try {
+    const auto reply = get();
+    if (!reply) return "none";
+    return begin(reply->sequence, reply->offset) + (reply->is_duplicate ? " 1 " : " 0 ") + encode(reply->body);
+  } catch (const tercet::call_error &error) {
+    const std::string kind = std::to_string(static_cast<int>(error.kind()));
+    return begin(error.sequence(), error.offset()) + " error " + kind + ' ' + encode(error.what());
+  }
+}
+
 using command = std::function<std::string(const fields &)>;
 
 /// A command whose answer has no fields.
@@ -198,6 +214,13 @@ static const std::map<std::string, command> commands{
        publisher.reset();
        closing.close();
      })},
+    {"caller", plain([](auto &f) {
+       caller.reset();
+       caller = (f.at(2).empty() ? cluster->anonymous_publisher() : cluster->publisher(f[2])).into_caller(f[1]);
+     })},
+    {"call", [](auto &f) { return show_reply([&] { return caller->call(event(f)); }); }},
+    {"send_call", [](auto &f) { return "ok " + std::to_string(caller->send(event(f))); }},
+    {"poll_call", [](auto &f) { return show_reply([&] { return caller->poll(timeout(f.at(1))); }); }},
     {"subscriber", plain([](auto &f) {
        subscriber.reset();
        subscriber = cluster->subscribe(f.at(1), f.at(2));
@@ -344,6 +367,7 @@ int main() {
   }
   // Before the end of `main`, as in a program without global variables.
   publisher.reset();
+  caller.reset();
   subscriber.reset();
   consumer.reset();
   table.reset();

@@ -26,6 +26,8 @@ KINDS = {
     tercet.SystemFailure: 11,
     tercet.IdReused: 12,
     tercet.SequenceReused: 13,
+    tercet.Rejected: 14,
+    tercet.ReplyForgotten: 15,
 }
 
 
@@ -56,6 +58,21 @@ def show(event: tercet.Event | None) -> str:
     return " ".join(["event", *map(str, numbers), *(quote(text, safe="") for text in texts)])
 
 
+def show_error(error: tercet.Error) -> str:
+    return f"error {KINDS[type(error)]} {quote(str(error), safe='')}"
+
+
+def show_reply(get: Callable[[], tercet.Reply | None]) -> str:
+    """The answer for the reply that `get` returns, or for the error of its call."""
+    try:
+        reply = get()
+    except (tercet.Rejected, tercet.ReplyForgotten, tercet.IdReused) as error:
+        return f"ok {error.sequence} {error.offset or 0} {show_error(error)}"
+    if reply is None:
+        return "none"
+    return f"ok {reply.sequence} {reply.offset or 0} {int(reply.is_duplicate)} {quote(reply.body, safe='')}"
+
+
 def show_row(row: tercet.Row | tercet.Change) -> str:
     """Its fields, after a space."""
     return f" {quote(row.key, safe='')} {quote(row.value, safe='')} {row.offset}"
@@ -68,6 +85,7 @@ class Driver:
     cluster: tercet.Cluster
     name: str | None
     publisher: tercet.Publisher
+    caller: tercet.Caller
     subscriber: tercet.Subscriber
     consumer: tercet.Consumer
     outputs: tercet.Outputs
@@ -84,7 +102,7 @@ class Driver:
             answer: str | None = getattr(self, f"do_{command}")(*map(unquote_to_bytes, fields))
             return answer or "ok"
         except tercet.Error as error:
-            return f"error {KINDS[type(error)]} {quote(str(error), safe='')}"
+            return show_error(error)
 
     def fork(self, command: str) -> str:
         reader, writer = os.pipe()
@@ -141,6 +159,19 @@ class Driver:
     def do_publish(self, *event: bytes) -> str:
         ack = with_event(self.publisher.publish, event)
         return f"ok {ack.sequence} {ack.offset or 0} {int(ack.is_duplicate)}"
+
+    def do_caller(self, service: bytes, name: bytes) -> None:
+        self.drop("caller")
+        self.caller = self.cluster.caller(service.decode(), name.decode() or None)
+
+    def do_call(self, *event: bytes) -> str:
+        return show_reply(lambda: with_event(self.caller.call, event))
+
+    def do_send_call(self, *event: bytes) -> str:
+        return f"ok {with_event(self.caller.send, event)}"
+
+    def do_poll_call(self, timeout: bytes) -> str:
+        return show_reply(lambda: self.caller.poll(int(timeout) / 1000))
 
     def do_flush(self) -> None:
         self.publisher.flush()

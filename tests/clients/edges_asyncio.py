@@ -4,7 +4,10 @@ import asyncio
 import faulthandler
 import gc
 import importlib
+import os
+import pickle
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
 import tercet
 from edges import CLUSTER, first, publish, read, silent_node
@@ -23,6 +26,22 @@ class Asyncio(unittest.TestCase):
         events = list(CLUSTER.subscribe("awaited", until_end=True))
         self.assertEqual(offsets, [event.offset for event in events])
         self.assertTrue([event.body for event in events] == bodies)
+
+    def test_tasks_and_threads_get_their_own_replies(self) -> None:
+        bodies = [f"{number} ".encode() for number in range(300)]
+        with tercet.Cluster(os.environ["LEDGER"]).caller("ledger") as caller:
+
+            async def main() -> list[tercet.Reply]:
+                with self.assertRaisesRegex(tercet.Rejected, "not a transfer"):
+                    await caller.call_async("transfers", "nonsense")
+                return await asyncio.gather(*(caller.call_async("twice", body) for body in bodies))
+
+            replies = asyncio.run(main())
+            self.assertEqual([reply.sequence for reply in replies], list(range(2, 302)))
+            with ThreadPoolExecutor(8) as threads:
+                replies += threads.map(lambda body: caller.call("twice", body), bodies)
+        self.assertEqual([reply.body for reply in replies], [body * 2 for body in bodies * 2])
+        self.assertEqual(pickle.loads(pickle.dumps(replies[0])), replies[0])
 
     def test_awaited_calls_of_tables_have_their_results(self) -> None:
         async def main() -> None:

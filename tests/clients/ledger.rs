@@ -8,18 +8,22 @@ use tercet::{Node, Outputs, Service, Settings, StoredEvent};
 
 use crate::cluster::{LIMIT, unused_address};
 
-/// Applies events such as `alice bob 20`. A query names an account, and gets its balance.
+/// Applies events such as `alice bob 20`. The reply is the new balance of the first account. A query names an account, and gets its
+/// balance. The reply to an event in the topic `twice` is its body, two times.
 #[derive(Default)]
 struct Ledger(BTreeMap<String, i64>);
 
 impl Service for Ledger {
-    fn apply(&mut self, event: StoredEvent<'_>, _: &mut Outputs) -> Result<(), Box<dyn Error>> {
+    fn apply(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
         if event.topic == "transfers" {
             let parts: Vec<&str> = str::from_utf8(event.body)?.split(' ').collect();
             let [from, to, amount] = parts[..] else { return Err("not a transfer".into()) };
             let amount: i64 = amount.parse()?;
             *self.0.entry(from.to_owned()).or_default() -= amount;
             *self.0.entry(to.to_owned()).or_default() += amount;
+            outputs.reply(self.0[from].to_string())?;
+        } else if event.topic == "twice" {
+            outputs.reply(event.body.repeat(2))?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@
 //! of the line. In texts and bytes, `%` and two hexadecimal digits stand for one byte: for `%`, for the space, and for all bytes that
 //! aren't printable ASCII. Numbers are decimal. The times of `spin`, `next`, `begin` and `change` can have a fraction.
 //!
-//! A driver has at most one cluster, publisher, subscriber, consumer, table and watcher. A command that opens another one drops the old one
+//! A driver has at most one cluster, publisher, caller, subscriber, consumer, table and watcher. A command that opens another one drops the old one
 //! first.
 //!
 //! | command | answer | |
@@ -29,6 +29,10 @@
 //! | `publish EVENT…` | `ok SEQUENCE OFFSET IS_DUPLICATE` | the offset is 0 if it isn't known; the last field is 0 or 1 |
 //! | `flush` | `ok` | of the publisher |
 //! | `close` | `ok` | the publisher |
+//! | `caller SERVICE NAME` | `ok` | |
+//! | `call EVENT…` | `ok SEQUENCE OFFSET IS_DUPLICATE BODY` | for the error of one call: `ok SEQUENCE OFFSET error KIND TEXT` |
+//! | `send_call EVENT…` | `ok SEQUENCE` | |
+//! | `poll_call TIMEOUT_MS` | as for `call`, or `none` | |
 //! | `subscriber START FILTER` | `ok` | the start is a text, as for `StartAt` |
 //! | `next TIMEOUT_MS` | `event …` or `none` | of the subscriber |
 //! | `position` | `ok POSITION` | of the subscriber |
@@ -175,8 +179,10 @@ cases! {
             killed_leaders_and_programs_lose_nothing,
             tables_outlive_their_leaders;
         services:
+            failed_calls_are_reported,
             failed_queries_are_reported,
-            service_answers_queries;
+            service_answers_queries,
+            service_replies_to_calls;
         transactions:
             transaction_stores_all_or_nothing;
     }

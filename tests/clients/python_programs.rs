@@ -193,6 +193,8 @@ fn programs_of_the_page_for_python_work() {
     for expected in ["b'20'\nb'-20'\n", "already stored\nb'20'\nb'-20'\n"] {
         assert_eq!(page.start_with("transfer.py", &ledger.servers).wait().expect_code(0).text(), expected);
     }
+    let replies = page.start_with("teller.py", &ledger.servers).wait().expect_code(0).text();
+    assert_eq!(replies, "b'-20'\nb'-21'\nb'-23'\n");
 
     for (program, amount) in [("limits.py", "1000001"), ("service.py", "1000002")] {
         let running = page.start(program);

@@ -6,8 +6,8 @@ use std::io::{BufRead, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tercet::{
-    Change, Cluster, Consumer, Due, Error, Event, Outputs, Publisher, Reject, Row, StartAt, StoredEvent,
-    Subscriber, Table, Transaction, Watcher,
+    Caller, Change, Cluster, Consumer, Due, Error, Event, Outputs, Publisher, Reject, Reply, Row, StartAt,
+    StoredEvent, Subscriber, Table, Transaction, Watcher,
 };
 
 use crate::fields::{decode, encode, join};
@@ -24,6 +24,7 @@ unsafe extern "C" {
 struct Clients {
     cluster: Option<Cluster>,
     publisher: Option<Publisher>,
+    caller: Option<Caller>,
     subscriber: Option<Subscriber>,
     consumer: Option<Consumer>,
     outputs: Option<Outputs>,
@@ -77,6 +78,24 @@ fn show(event: &StoredEvent<'_>) -> String {
     format!("event {}", join(fields))
 }
 
+fn show_error(error: &Error) -> String {
+    format!("error {} {}", error.kind() as u8, encode(error.to_string().as_bytes()))
+}
+
+fn show_reply(result: Result<Reply, Error>) -> Result<String, Error> {
+    match result {
+        Ok(Reply { body, sequence, offset, is_duplicate, .. }) => {
+            Ok(format!("ok {sequence} {} {} {}", offset.unwrap_or(0), u8::from(is_duplicate), encode(&body)))
+        }
+        Err(error) => match error.call_sequence() {
+            Some(sequence) => {
+                Ok(format!("ok {sequence} {} {}", error.call_offset().unwrap_or(0), show_error(&error)))
+            }
+            None => Err(error),
+        },
+    }
+}
+
 /// The fields of a row, after a space.
 fn show_row(key: &[u8], value: &[u8], offset: u64) -> String {
     format!(" {} {offset}", join([key, value]))
@@ -111,7 +130,7 @@ impl Clients {
         }
         match self.call(line) {
             Ok(answer) => answer,
-            Err(error) => format!("error {} {}", error.kind() as u8, encode(error.to_string().as_bytes())),
+            Err(error) => show_error(&error),
         }
     }
 
@@ -158,6 +177,9 @@ impl Clients {
                 let position = part(self.subscriber.as_ref()).position();
                 return Ok(format!("ok {position}"));
             }
+            (command, fields) if command.contains("call") => {
+                return self.call_service(command, fields, arguments);
+            }
             (command, fields) if command.starts_with("tx_") => {
                 return self.call_transaction(command, fields, arguments);
             }
@@ -169,6 +191,29 @@ impl Clients {
             }
         }
         Ok("ok".to_owned())
+    }
+
+    fn call_service(&mut self, command: &str, fields: &[&[u8]], event: &[Vec<u8>]) -> Result<String, Error> {
+        let caller = self.caller.as_mut();
+        match (command, fields) {
+            ("caller", [service, name]) => {
+                self.caller = None;
+                let cluster = part(self.cluster.as_ref());
+                let opened = if name.is_empty() {
+                    cluster.anonymous_publisher()
+                } else {
+                    cluster.publisher(text(name))
+                };
+                self.caller = Some(opened?.into_caller(text(service))?);
+                Ok("ok".to_owned())
+            }
+            ("call", _) => show_reply(with_event(event, |event| part(caller).call(event))),
+            ("send_call", _) => Ok(format!("ok {}", with_event(event, |event| part(caller).send(event))?)),
+            ("poll_call", [time]) => {
+                part(caller).poll(timeout(time))?.next().map_or_else(|| Ok("none".to_owned()), show_reply)
+            }
+            _ => panic!("an unknown command: {command}"),
+        }
     }
 
     fn open_reader(&mut self, name: &str, start: &[u8], end: &[u8], filters: &[&[u8]]) -> Result<(), Error> {

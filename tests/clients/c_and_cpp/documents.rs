@@ -170,6 +170,18 @@ fn repeated_transfer_counts_once() {
 }
 
 #[test]
+fn callers_print_their_replies() {
+    let installed = installed();
+    let node = LedgerNode::start();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    for (file, expected) in [("teller.cpp", "-20\n-21\n-23\n"), ("teller.c", "-30\n")] {
+        let mut program = Command::new(compile(installed, dir.path(), file));
+        program.env("LD_LIBRARY_PATH", installed.join("lib")).env("TERCET_SERVERS", &node.servers);
+        assert_eq!(spawn_program(&mut program).wait().expect_code(0).text(), expected);
+    }
+}
+
+#[test]
 fn c_program_refuses_another_cluster() {
     let installed = installed();
     let mut nodes = TestCluster::start(1);

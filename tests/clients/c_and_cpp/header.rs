@@ -16,7 +16,7 @@ use crate::files::{root, rust_files};
 mod types;
 
 use types::{
-    Ack, Attribute, Bytes, Committed, Condition, Due, Options, Row, StoredEvent, TableStatus, Timer,
+    Ack, Attribute, Bytes, Committed, Condition, Due, Options, Reply, Row, StoredEvent, TableStatus, Timer,
     Write as TransactionWrite,
 };
 
@@ -86,6 +86,7 @@ fn layouts() -> Vec<Layout> {
             priority,
             key
         ),
+        layout!(Reply, "tercet_reply", true, body, sequence, offset, is_duplicate),
         layout!(Row, "tercet_row", false, key, value, offset),
         layout!(TableStatus, "tercet_table_status", false, name, rows, bytes),
         layout!(Due, "tercet_due", false, kind, ns, name),

@@ -35,13 +35,15 @@ enum {
   TERCET_REFUSED = -4,          /* the servers don't serve this client */
   TERCET_PUBLISHER_ENDED = -5,  /* free this publisher or consumer, and open it again */
   TERCET_LIMIT_REACHED = -6,    /* full tables or ids, too many producers, or acknowledgements that nobody has taken */
-  TERCET_NOT_FOUND = -7,        /* for example, the events are deleted */
+  TERCET_NOT_FOUND = -7,        /* for example, the events are deleted, or there is no such service */
   TERCET_DATA_LOSS = -8,        /* events are damaged, lost or out of order: check the nodes */
   TERCET_CONFLICT = -9,         /* a condition doesn't hold, or the cluster can't make this change now */
   TERCET_INTERRUPTED = -10,     /* your check has ended the call */
   TERCET_SYSTEM = -11,          /* the system refused a resource, or the process has forked */
   TERCET_ID_REUSED = -12,       /* the id belongs to another event or transaction: nothing was stored */
-  TERCET_SEQUENCE_REUSED = -13  /* the sequences belong to other events, or may: nothing was stored */
+  TERCET_SEQUENCE_REUSED = -13, /* the sequences belong to other events, or may: nothing was stored */
+  TERCET_REJECTED = -14,        /* the service has failed to apply this call */
+  TERCET_REPLY_FORGOTTEN = -15  /* the call was applied once, but its reply is no longer stored */
 };
 
 /* Of the last error on this thread. The text is valid until the next one. */
@@ -94,6 +96,14 @@ typedef struct tercet_ack {
   /* 1: an earlier event has this sequence or id (the attribute "tercet.id"), so this one wasn't written. */
   uint8_t is_duplicate;
 } tercet_ack;
+
+/* The reply of a service to a call. Later versions add fields at the end. */
+typedef struct tercet_reply {
+  tercet_bytes body;
+  uint64_t sequence;
+  uint64_t offset;      /* of the call; for a duplicate, of the first one. 0: not known */
+  uint8_t is_duplicate; /* 1: an earlier call has this id or sequence, and this is its reply */
+} tercet_reply;
 
 /* A key of a table, and its last value. */
 typedef struct tercet_row {
@@ -160,6 +170,7 @@ typedef struct tercet_committed {
 typedef struct tercet_cluster tercet_cluster;
 typedef struct tercet_publisher tercet_publisher;
 typedef struct tercet_shared_publisher tercet_shared_publisher;
+typedef struct tercet_caller tercet_caller;
 typedef struct tercet_subscriber tercet_subscriber;
 typedef struct tercet_consumer tercet_consumer;
 typedef struct tercet_table tercet_table;
@@ -266,6 +277,33 @@ int tercet_shared_publisher_flush(tercet_shared_publisher *publisher);
 /* 1: the connection to the leader uses shared memory. 0: it uses TCP, or there is none. */
 int tercet_shared_publisher_uses_shared_memory(tercet_shared_publisher *publisher);
 void tercet_shared_publisher_free(tercet_shared_publisher *publisher);
+
+/* Caller: publishes requests, and gets the replies of the service that runs in the nodes. The service applies each
+ * call once, also if a node fails meanwhile. This frees `publisher`, also after an error. */
+int tercet_publisher_into_caller(tercet_publisher *publisher, const char *service, tercet_caller **caller);
+/* Waits for the reply. TERCET_REJECTED, TERCET_REPLY_FORGOTTEN and TERCET_ID_REUSED concern only this call: `reply`
+ * then has its sequence and offset, and the service's error as its body. After other errors, `reply` is NULL.
+ * TERCET_NOT_ACKNOWLEDGED: the service may still apply the call, and `poll` returns its reply. */
+int tercet_caller_call(tercet_caller *caller, tercet_bytes topic, tercet_bytes body, const tercet_options *options,
+                       const tercet_reply **reply);
+/* As for a publisher. At first only a few calls can be in flight; small replies allow more. */
+int tercet_caller_send(tercet_caller *caller, tercet_bytes topic, tercet_bytes body, const tercet_options *options,
+                       uint64_t *sequence);
+int tercet_caller_try_send(tercet_caller *caller, tercet_bytes topic, tercet_bytes body,
+                           const tercet_options *options, uint64_t *sequence);
+/* The result of the oldest call that you have sent. 1: `reply` is its reply. 0: it has not arrived yet, or `wake` has
+ * ended the wait. Errors are as for `call`. */
+int tercet_caller_poll(tercet_caller *caller, int64_t timeout_ms, const tercet_reply **reply);
+int tercet_caller_poll_ns(tercet_caller *caller, int64_t timeout_ns, const tercet_reply **reply);
+/* The number of calls whose results you haven't got yet. */
+int tercet_caller_in_flight(tercet_caller *caller);
+/* As for a publisher. */
+int tercet_caller_uses_shared_memory(tercet_caller *caller);
+int tercet_caller_fd(tercet_caller *caller);
+int tercet_caller_arm(tercet_caller *caller);
+int tercet_caller_wake(tercet_caller *caller);
+int tercet_caller_close(tercet_caller *caller);
+void tercet_caller_free(tercet_caller *caller);
 
 /* Subscriber: reads events in order. `start` is "earliest", "latest", an offset, or a position of
  * tercet_subscriber_position(). `filter` is a topic, a prefix that ends in '*', or "" for all events. */

@@ -6,6 +6,7 @@
 #ifndef TERCET_HPP
 #define TERCET_HPP
 
+#include "tercet_caller.hpp"
 #include "tercet_types.hpp"
 
 namespace tercet {
@@ -223,6 +224,12 @@ public:
     tercet_shared_publisher *shared = nullptr;
     detail::check(tercet_publisher_share(handle_.release(), &shared));
     return shared_publisher(shared);
+  }
+  /// For the replies of a service: `auto caller = cluster.publisher("gw-1").into_caller("book");`.
+  caller into_caller(const std::string &service) && {
+    tercet_caller *opened = nullptr;
+    detail::check(tercet_publisher_into_caller(handle_.release(), service.c_str(), &opened));
+    return caller(opened);
   }
 
 private:

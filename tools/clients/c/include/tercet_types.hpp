@@ -34,8 +34,10 @@ enum class error_kind {
   conflict = -TERCET_CONFLICT,
   interrupted = -TERCET_INTERRUPTED,
   system = -TERCET_SYSTEM,
-  id_reused = -TERCET_ID_REUSED,            ///< The id belongs to another event or transaction.
-  sequence_reused = -TERCET_SEQUENCE_REUSED ///< The sequences belong to other events, or may.
+  id_reused = -TERCET_ID_REUSED,             ///< The id belongs to another event or transaction.
+  sequence_reused = -TERCET_SEQUENCE_REUSED, ///< The sequences belong to other events, or may.
+  rejected = -TERCET_REJECTED,               ///< The service has failed to apply this call.
+  reply_forgotten = -TERCET_REPLY_FORGOTTEN  ///< The call was applied once, but its reply is no longer stored.
 };
 
 /// Why a call failed. `what()` also says what to do.

@@ -2,6 +2,7 @@
 
 #![allow(missing_docs, reason = "the header has them")]
 
+mod caller;
 mod cluster;
 mod consumer;
 mod error;

@@ -127,6 +127,15 @@ pub struct Ack {
 }
 
 #[repr(C)]
+pub struct Reply {
+    pub body: Bytes,
+    pub sequence: u64,
+    /// Zero: not known.
+    pub offset: u64,
+    pub is_duplicate: u8,
+}
+
+#[repr(C)]
 pub struct Row {
     pub key: Bytes,
     pub value: Bytes,

@@ -8,6 +8,7 @@ use tercet_common::{Pool, Services};
 
 use crate::async_calls::{AsyncCall, AsyncCalls, Caller};
 use crate::call::{Timeout, call, check_signals};
+use crate::caller::Caller;
 use crate::consumer::Consumer;
 use crate::error::{bad_input, to_exception};
 use crate::event::Data;
@@ -66,6 +67,25 @@ impl Cluster {
         work: impl Fn(&mut client::Timers) -> Result<T, client::Error> + Send,
     ) -> PyResult<T> {
         call(py, || self.timers.with("", || Ok(self.cluster.timers()), work))
+    }
+}
+
+impl Cluster {
+    fn open_publisher(
+        &self,
+        name: Option<&str>,
+        first_sequence: Option<u64>,
+        no_delay: bool,
+    ) -> Result<client::Publisher, client::Error> {
+        let mut publisher = match name {
+            Some(name) => self.cluster.publisher(name)?,
+            None => self.cluster.anonymous_publisher()?,
+        };
+        if let Some(sequence) = first_sequence {
+            publisher.set_next_sequence(sequence);
+        }
+        publisher.set_no_delay(no_delay);
+        Ok(publisher)
     }
 }
 
@@ -131,20 +151,30 @@ impl Cluster {
         first_sequence: Option<u64>,
         no_delay: bool,
     ) -> PyResult<Publisher> {
-        let publisher = call(py, || {
-            let mut publisher = match name {
-                Some(name) => self.cluster.publisher(name)?,
-                None => self.cluster.anonymous_publisher()?,
-            };
-            if let Some(sequence) = first_sequence {
-                publisher.set_next_sequence(sequence);
-            }
-            publisher.set_no_delay(no_delay);
-            Ok(publisher.into_shared())
-        })?;
+        let publisher = call(py, || Ok(self.open_publisher(name, first_sequence, no_delay)?.into_shared()))?;
         let publisher = Publisher::new(publisher);
         workers::prepare_end(py, None)?;
         Ok(publisher)
+    }
+
+    /// Opens a caller of the service with this name. Open it once, and keep it: any number of threads can use it.
+    ///
+    /// The other arguments are those of `publisher`. If there is no such service, the first call raises `NotFound`.
+    #[pyo3(signature = (service, name=None, *, first_sequence=None, no_delay=false))]
+    fn caller(
+        &self,
+        py: Python<'_>,
+        service: &str,
+        name: Option<&str>,
+        first_sequence: Option<u64>,
+        no_delay: bool,
+    ) -> PyResult<Caller> {
+        let caller = call(py, || {
+            Ok(self.open_publisher(name, first_sequence, no_delay)?.into_caller(service)?.into_shared())
+        })?;
+        let caller = Caller::new(caller);
+        workers::prepare_end(py, None)?;
+        Ok(caller)
     }
 
     /// Reads events in order. The subscriber is an iterator, which waits for new events.

@@ -5,7 +5,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyType;
 
 /// In the order of the numbers of [`ErrorKind`], which begin with 1.
-const CLASSES: [&str; 13] = [
+const CLASSES: [&str; 15] = [
     "Unavailable",
     "NotAcknowledged",
     "BadInput",
@@ -19,6 +19,8 @@ const CLASSES: [&str; 13] = [
     "SystemFailure",
     "IdReused",
     "SequenceReused",
+    "Rejected",
+    "ReplyForgotten",
 ];
 
 /// The exception for an error of the client.
@@ -30,6 +32,10 @@ pub fn to_exception(error: Error) -> PyErr {
             if error.is_temporary() {
                 // Without this attribute, the program sees the value of the class.
                 let _ = exception.value(py).setattr("is_temporary", true);
+            }
+            if let Some(sequence) = error.call_sequence() {
+                let _ = exception.value(py).setattr("sequence", sequence);
+                let _ = exception.value(py).setattr("offset", error.call_offset());
             }
             exception
         }

@@ -3,6 +3,7 @@
 mod arrow;
 mod async_calls;
 mod call;
+mod caller;
 mod cluster;
 mod consumer;
 mod ending;
@@ -27,6 +28,8 @@ mod workers;
 mod module {
     #[pymodule_export]
     use crate::async_calls::{AsyncCall, AsyncCalls};
+    #[pymodule_export]
+    use crate::caller::{Caller, Reply};
     #[pymodule_export]
     use crate::cluster::Cluster;
     #[pymodule_export]

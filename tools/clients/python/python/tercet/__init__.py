@@ -14,12 +14,15 @@ from ._errors import (
     PublisherEnded,
     Refused,
     Reject,
+    Rejected,
+    ReplyForgotten,
     SequenceReused,
     SystemFailure,
     Unavailable,
 )
 from ._tercet import (
     Ack,
+    Caller,
     Change,
     Cluster,
     Committed,
@@ -30,6 +33,7 @@ from ._tercet import (
     NodeStatus,
     Outputs,
     Publisher,
+    Reply,
     Row,
     Subscriber,
     Table,
@@ -45,6 +49,7 @@ Consumer.run = _loops.run
 Consumer.run_batch = _loops.run_batch
 Publisher.send_many = _loops.send_many
 Publisher.publish_async = _async_calls.publish_async
+Caller.call_async = _async_calls.call_async
 Table.get_async = _async_calls.get_async
 Table.put_async = _async_calls.put_async
 Table.delete_async = _async_calls.delete_async
@@ -55,6 +60,7 @@ _failed_calls.wrap_methods(Transaction, "send", "send_later", "cancel", "put", "
 __all__ = [
     "Ack",
     "BadInput",
+    "Caller",
     "Change",
     "Cluster",
     "Committed",
@@ -75,6 +81,9 @@ __all__ = [
     "PublisherEnded",
     "Refused",
     "Reject",
+    "Rejected",
+    "Reply",
+    "ReplyForgotten",
     "Row",
     "SequenceReused",
     "Subscriber",

@@ -12,6 +12,7 @@ import pyarrow  # type: ignore[import-untyped]
 __all__ = [
     "Ack",
     "BadInput",
+    "Caller",
     "Change",
     "Cluster",
     "Committed",
@@ -32,6 +33,9 @@ __all__ = [
     "PublisherEnded",
     "Refused",
     "Reject",
+    "Rejected",
+    "Reply",
+    "ReplyForgotten",
     "Row",
     "SequenceReused",
     "Subscriber",
@@ -83,7 +87,7 @@ class LimitReached(Error):
     """The cluster has too many producers or members, or no space for more rows or ids."""
 
 class NotFound(Error):
-    """There is no such consumer, or the events are deleted."""
+    """There is no such consumer or service, or the events are deleted."""
 
 class DataLoss(Error):
     """Events are damaged, lost or out of order. Check the nodes."""
@@ -94,8 +98,23 @@ class Conflict(Error):
 class IdReused(Error):
     """The id belongs to another event or transaction. Nothing was stored, and the publisher remains usable."""
 
+    sequence: int
+    offset: int | None
+
 class SequenceReused(Error):
     """The sequences belong to other events, or can't be compared with them. Nothing was stored."""
+
+class Rejected(Error):
+    """The service has failed to apply this call. The text has its error. The caller remains usable."""
+
+    sequence: int
+    offset: int | None
+
+class ReplyForgotten(Error):
+    """The call was applied once, but its reply is no longer stored. The caller remains usable."""
+
+    sequence: int
+    offset: int | None
 
 class SystemFailure(Error):
     """The operating system refused a resource, or the client belongs to the parent process."""
@@ -160,6 +179,22 @@ class Ack:
         """An earlier event has this sequence or this id (the attribute `tercet.id`), so this one wasn't written."""
 
 @final
+class Reply:
+    """The reply of a service to a call. The call is durable, and the service has applied it once."""
+    @property
+    def body(self) -> bytes:
+        """Empty if the service has given no reply."""
+    @property
+    def sequence(self) -> int:
+        """The call's number within its caller, from 1."""
+    @property
+    def offset(self) -> int | None:
+        """The call's offset in the log; for a duplicate, that of the first call. `None`: it is no longer known."""
+    @property
+    def is_duplicate(self) -> bool:
+        """An earlier call has this id or this sequence, and this is its reply."""
+
+@final
 class Cluster:
     """A cluster: where its nodes are, and how long to wait for them. Creating it connects to nothing.
 
@@ -192,6 +227,13 @@ class Cluster:
 
         With `no_delay`, each event leaves during the call that sends it. That lowers the highest rate.
         Bytes that don't fit into the socket or the shared memory always wait.
+        """
+    def caller(
+        self, service: str, name: str | None = None, *, first_sequence: int | None = None, no_delay: bool = False
+    ) -> Caller:
+        """Opens a caller of the service with this name. Open it once, and keep it: any number of threads can use it.
+
+        The other arguments are those of `publisher`. If there is no such service, the first call raises `NotFound`.
         """
     def subscribe(
         self,
@@ -423,6 +465,80 @@ class Publisher:
     ) -> _AsyncCall[Ack] | None: ...
     def _start_wait_for_space(self, calls: _AsyncCalls) -> _AsyncCall[object]: ...
     def _send_list(self, topic: str, bodies: Iterable[_Data]) -> int: ...
+
+@final
+class Caller:
+    """Publishes requests, and gets the replies of the service that runs in the nodes. For any number of threads.
+
+    The service applies each call once, also if a node fails meanwhile. `Rejected`, `ReplyForgotten` and `IdReused`
+    concern only one call. A `with` block waits at its end until all calls are answered.
+    """
+    def call(
+        self,
+        topic: str,
+        body: _Data,
+        *,
+        attributes: _Attributes | None = None,
+        priority: int = 0,
+        timestamp_ns: int | None = None,
+    ) -> Reply:
+        """Sends a call, and waits for its reply. With the attribute `tercet.id`, a repetition gets the same reply.
+
+        After `NotAcknowledged`, the service may still apply the call, so repeat it only with an id.
+        """
+    async def call_async(
+        self,
+        topic: str,
+        body: _Data,
+        *,
+        attributes: _Attributes | None = None,
+        priority: int = 0,
+        timestamp_ns: int | None = None,
+    ) -> Reply:
+        """Like `call`, in an event loop. Calls keep the order in which they begin.
+
+        If the task is cancelled, the service may still apply the call.
+        """
+    def send(
+        self,
+        topic: str,
+        body: _Data,
+        *,
+        attributes: _Attributes | None = None,
+        priority: int = 0,
+        timestamp_ns: int | None = None,
+    ) -> int:
+        """Sends a call without waiting for its reply, and returns its sequence. `poll` returns the reply.
+
+        Waits while too many calls have no reply.
+        """
+    def poll(self, timeout: float | None = None) -> Reply | None:
+        """The reply to the oldest call of `send`, or its exception. `None`: no such call is left, or its reply has
+        not arrived within `timeout` seconds.
+        """
+    def close(self) -> None:
+        """Waits until every call is answered, and closes the caller, also after an error."""
+    @property
+    def in_flight(self) -> int:
+        """The calls of `send` whose results `poll` has not returned yet."""
+    @property
+    def uses_shared_memory(self) -> bool:
+        """Whether the connection to the leader uses shared memory. False: it uses TCP, or there is none."""
+    def __enter__(self) -> Self: ...
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None: ...
+    # For the package itself.
+    def _start_call(
+        self,
+        calls: _AsyncCalls,
+        topic: str,
+        body: _Data,
+        attributes: _Attributes | None,
+        priority: int,
+        timestamp_ns: int | None,
+    ) -> _AsyncCall[Reply] | None: ...
+    def _start_wait_for_space(self, calls: _AsyncCalls) -> _AsyncCall[object]: ...
 
 @final
 class Subscriber(Iterator[Event], AsyncIterator[Event]):

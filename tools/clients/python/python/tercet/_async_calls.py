@@ -5,10 +5,26 @@ from __future__ import annotations
 # Most programs have no event loop, and `asyncio` would multiply the time of the import.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from collections.abc import Callable
+    from typing import Any, TypeVar
 
-    from . import Ack, Cluster, Committed, Publisher, Row, Table, Transaction, _Attributes, _Data
+    from . import (
+        Ack,
+        Caller,
+        Cluster,
+        Committed,
+        Publisher,
+        Reply,
+        Row,
+        Table,
+        Transaction,
+        _AsyncCall,
+        _Attributes,
+        _Data,
+    )
     from ._asyncio import LoopCalls
+
+    _Result = TypeVar("_Result")
 
 
 def _find_calls() -> LoopCalls:
@@ -31,15 +47,45 @@ async def publish_async(
 
     If the task is cancelled, the event may still be stored. Don't publish it again, but call `flush`.
     """
+    return await _send(self, self._start_publish, topic, body, attributes, priority, timestamp_ns)
+
+
+async def call_async(
+    self: Caller,
+    /,
+    topic: str,
+    body: _Data,
+    *,
+    attributes: _Attributes | None = None,
+    priority: int = 0,
+    timestamp_ns: int | None = None,
+) -> Reply:
+    """Like `call`, in an event loop. Calls keep the order in which they begin.
+
+    If the task is cancelled, the service may still apply the call.
+    """
+    return await _send(self, self._start_call, topic, body, attributes, priority, timestamp_ns)
+
+
+async def _send(
+    client: Publisher | Caller,
+    start: Callable[..., _AsyncCall[_Result] | None],
+    topic: str,
+    body: _Data,
+    attributes: _Attributes | None,
+    priority: int,
+    timestamp_ns: int | None,
+) -> _Result:
+    """Sends an event as soon as the client's window has space, and returns its result."""
     calls = _find_calls()
     # An iterator could be read only once.
     if attributes is not None and not hasattr(attributes, "items"):
         attributes = list(attributes)
     arguments = calls.native, topic, body, attributes, priority, timestamp_ns
-    if calls.has_queue(self) or (call := self._start_publish(*arguments)) is None:
-        async with calls.queue_for(self):
-            while (call := self._start_publish(*arguments)) is None:
-                await calls.finish(self._start_wait_for_space(calls.native))
+    if calls.has_queue(client) or (call := start(*arguments)) is None:
+        async with calls.queue_for(client):
+            while (call := start(*arguments)) is None:
+                await calls.finish(client._start_wait_for_space(calls.native))
     return await calls.finish(call)
 
 

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from . import (
     BadInput,
+    Caller,
     Change,
     Consumer,
     Event,
@@ -112,7 +113,7 @@ class LoopCalls:
         self.native = _AsyncCalls()
         self.process = os.getpid()
         self._futures: dict[int, asyncio.Future[Any]] = {}
-        self._queues: dict[Publisher, _Queue] = {}
+        self._queues: dict[Publisher | Caller, _Queue] = {}
 
     def take_results(self) -> None:
         for number, result in self.native.take():
@@ -138,11 +139,11 @@ class LoopCalls:
             raise result
         return result
 
-    def has_queue(self, publisher: Publisher) -> bool:
+    def has_queue(self, publisher: Publisher | Caller) -> bool:
         return publisher in self._queues
 
     @contextlib.asynccontextmanager
-    async def queue_for(self, publisher: Publisher) -> AsyncIterator[None]:
+    async def queue_for(self, publisher: Publisher | Caller) -> AsyncIterator[None]:
         """Lets tasks continue one after the other, so that their events keep their order."""
         queue = self._queues.setdefault(publisher, _Queue())
         queue.tasks += 1

@@ -52,7 +52,7 @@ class LimitReached(Error):
 
 
 class NotFound(Error):
-    """There is no such consumer, or the events are deleted."""
+    """There is no such consumer or service, or the events are deleted."""
 
     __module__ = "tercet"
 
@@ -73,12 +73,30 @@ class IdReused(Error):
     """The id belongs to another event or transaction. Nothing was stored, and the publisher remains usable."""
 
     __module__ = "tercet"
+    sequence: int
+    offset: int | None
 
 
 class SequenceReused(Error):
     """The sequences belong to other events, or can't be compared with them. Nothing was stored."""
 
     __module__ = "tercet"
+
+
+class Rejected(Error):
+    """The service has failed to apply this call. The text has its error. The caller remains usable."""
+
+    __module__ = "tercet"
+    sequence: int
+    offset: int | None
+
+
+class ReplyForgotten(Error):
+    """The call was applied once, but its reply is no longer stored. The caller remains usable."""
+
+    __module__ = "tercet"
+    sequence: int
+    offset: int | None
 
 
 class SystemFailure(Error):
