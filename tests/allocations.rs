@@ -3,10 +3,12 @@
 //! The test has its own binary, because it counts the allocations of the whole process.
 
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tercet::{Cluster, Event, Node, Publisher, Settings, StartAt, Subscriber};
+use tercet::cli::local::echo::Echo;
+use tercet::{Cluster, Event, Node, NodeBuilder, Publisher, Settings, StartAt, Subscriber};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Events that are sent together. They fill several batches.
@@ -16,6 +18,10 @@ struct Counting;
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
 
+thread_local! {
+    static OF_THREAD: Cell<u64> = const { Cell::new(0) };
+}
+
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
@@ -24,6 +30,7 @@ unsafe impl GlobalAlloc for Counting {
     // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
+        OF_THREAD.set(OF_THREAD.get() + 1);
         // SAFETY: same contract as the caller's.
         unsafe { System.alloc(layout) }
     }
@@ -35,7 +42,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-fn start_nodes(dir: &std::path::Path) -> (Vec<Node>, Cluster) {
+fn start_nodes(dir: &std::path::Path, extend: fn(NodeBuilder) -> NodeBuilder) -> (Vec<Node>, Cluster) {
     let addresses = tercet::cli::local::ports::free_addresses(6).expect("free ports");
     let pairs: Vec<_> = addresses.chunks(2).zip(1..).collect();
     let list: String = pairs
@@ -44,7 +51,7 @@ fn start_nodes(dir: &std::path::Path) -> (Vec<Node>, Cluster) {
         .collect();
     let start = |id: &u16| {
         let text = format!("cluster = 'test'\nnode_id = {id}\ndata_dir = '{}/{id}'\n{list}", dir.display());
-        Node::builder(Settings::from_toml(&text).expect("valid settings")).format_if_new().start()
+        extend(Node::builder(Settings::from_toml(&text).expect("valid settings"))).format_if_new().start()
     };
     let nodes = pairs.iter().map(|(_, id)| start(id).expect("a node")).collect();
     let clients: Vec<_> = pairs.iter().map(|(pair, _)| pair[0]).collect();
@@ -64,10 +71,33 @@ fn run(rounds: u64, publisher: &mut Publisher, subscriber: &mut Subscriber) {
     }
 }
 
+/// As separate tests, the two checks would count each other's allocations.
 #[test]
 fn events_cause_no_allocations() {
+    check_events();
+    check_calls();
+}
+
+fn check_calls() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (_nodes, cluster) = start_nodes(dir.path());
+    let (_nodes, cluster) = start_nodes(dir.path(), |node| node.service(Echo::NAME, Echo::default));
+    let publisher = cluster.with_timeout(LIMIT).publisher("p").expect("a leader");
+    let mut caller = publisher.into_caller(Echo::NAME).expect("a new node");
+    let event = Event::new("topic", "body").with_attributes(&[("key", b"k")]);
+    let mut call = |count| (0..count).for_each(|_| drop(caller.call(event).expect("a reply")));
+    call(20);
+    let before = OF_THREAD.get();
+    call(200);
+    let count = OF_THREAD.get() - before;
+    assert!(
+        (200..300).contains(&count),
+        "{count} allocations for 200 calls; only the body of a reply needs one"
+    );
+}
+
+fn check_events() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (_nodes, cluster) = start_nodes(dir.path(), |node| node);
     let cluster = cluster.with_timeout(LIMIT);
     let mut publisher = cluster.publisher("p").expect("a leader");
     let mut subscriber = cluster.subscribe(StartAt::Earliest, "topic").expect("a node");

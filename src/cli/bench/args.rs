@@ -79,6 +79,10 @@ pub struct BenchOptions {
     /// Maximum number of events in flight on each connection. Default: 16384
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16_384))]
     pub window: Option<u16>,
+    /// Measure calls: the started nodes run a service that replies with 8 bytes, and latency counts to that reply. With --spin,
+    /// the node's own thread runs the service, unless TERCET_THREADS_SERVICE is set. Only without --servers
+    #[arg(long)]
+    pub call: bool,
     /// Also measure the time until a subscriber has the event. It reads from a follower
     #[arg(long)]
     pub end_to_end: bool,

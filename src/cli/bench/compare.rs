@@ -63,7 +63,7 @@ fn warnings(before: &Value, after: &Value) -> Vec<String> {
     let new = read_options(after);
     // Results with --servers and those of older releases don't know the threads of the nodes.
     let threads = [&old, &new].iter().all(|it| it["node_threads"].is_object()).then_some("node_threads");
-    for option in ["spin", "window", "node_cores"].into_iter().chain(threads) {
+    for option in ["spin", "call", "window", "node_cores"].into_iter().chain(threads) {
         describe_changes(option, &old[option], &new[option], &mut warnings);
     }
 

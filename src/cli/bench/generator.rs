@@ -11,12 +11,13 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::mix::EventSource;
+use super::sender::Sender;
 use super::timeline::Timeline;
+use crate::Error;
 use crate::base::pace::{Pace, SendTimes};
 use crate::cli::local::ack_gaps::AckGaps;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::metrics::LatencyRecorder;
-use crate::{Error, Publisher};
 
 /// Events to send before the next poll for acknowledgements.
 const BURST: usize = 1024;
@@ -106,7 +107,7 @@ struct Burst {
 }
 
 pub struct Generator<'a> {
-    publisher: Publisher,
+    sender: Sender,
     events: EventSource,
     plan: Plan,
     interrupt: &'a Interrupt,
@@ -129,8 +130,8 @@ pub struct Generator<'a> {
 }
 
 impl<'a> Generator<'a> {
-    /// Creates a generator. `publisher` must be a new producer.
-    pub fn new(publisher: Publisher, events: EventSource, plan: Plan, interrupt: &'a Interrupt) -> Self {
+    /// Creates a generator. `sender` must be a new producer.
+    pub fn new(sender: Sender, events: EventSource, plan: Plan, interrupt: &'a Interrupt) -> Self {
         let measured = Measured {
             latency: Timeline::new(plan.duration),
             missed: Timeline::new(plan.duration),
@@ -147,7 +148,7 @@ impl<'a> Generator<'a> {
         let bursts = VecDeque::new();
         let send_times = SendTimes::new(plan.send_interval);
         Self {
-            publisher,
+            sender,
             events,
             plan,
             interrupt,
@@ -187,10 +188,10 @@ impl<'a> Generator<'a> {
         } else {
             self.measured.scheduled = self.measured.sent;
         }
-        self.measured.unacknowledged = self.publisher.in_flight() as u64;
-        self.measured.uses_shared_memory = self.publisher.uses_shared_memory();
+        self.measured.unacknowledged = self.sender.in_flight() as u64;
+        self.measured.uses_shared_memory = self.sender.uses_shared_memory();
         // This closes the publisher without waiting. The events in flight count as missed.
-        self.publisher.abandon();
+        self.sender.abandon();
         self.measured
     }
 
@@ -216,7 +217,7 @@ impl<'a> Generator<'a> {
             return Ok(false);
         }
         let wait = if is_over && self.is_all_sent() {
-            if self.publisher.in_flight() == 0 {
+            if self.sender.in_flight() == 0 {
                 return Ok(false);
             }
             WAIT.min(deadline - elapsed)
@@ -259,7 +260,7 @@ impl<'a> Generator<'a> {
             let timestamp_unix_ns = self.plan.start_unix_ns + intended.as_nanos() as u64;
             // `try_send` can write to the socket. That time is latency, not lateness.
             let now = if self.sent_count == sent_before { started } else { self.plan.start.elapsed() };
-            if self.events.try_send(&mut self.publisher, timestamp_unix_ns)?.is_none() {
+            if self.events.try_send(&mut self.sender, timestamp_unix_ns)?.is_none() {
                 self.awaits_space = true;
                 self.is_window_full = true;
                 break;
@@ -302,15 +303,11 @@ impl<'a> Generator<'a> {
     }
 
     fn poll(&mut self, wait: Duration) -> Result<(), Error> {
-        let mut acks = self.publisher.poll(wait)?.peekable();
-        if acks.peek().is_none() {
-            return Ok(());
-        }
-        self.awaits_space = false;
-        let now = self.plan.start.elapsed();
-        let is_measured = self.plan.is_measured(now);
-        for ack in acks {
-            self.measured.acknowledged += u64::from(is_measured);
+        let mut arrival = None;
+        self.sender.poll(wait, |ack| {
+            let now = *arrival.get_or_insert_with(|| self.plan.start.elapsed());
+            self.awaits_space = false;
+            self.measured.acknowledged += u64::from(self.plan.is_measured(now));
             self.measured.last_offset = ack.offset.unwrap_or(0);
             // Without a fixed interval, this ends the pause before the next send.
             self.send_times.note_ack(now);
@@ -323,8 +320,7 @@ impl<'a> Generator<'a> {
             };
             self.measured.gaps.record_ack_of(intended, now);
             self.plan.record(&mut self.measured.latency, intended, now);
-        }
-        Ok(())
+        })
     }
 }
 

@@ -17,16 +17,18 @@ use super::delivery::{Delivery, Reader};
 use super::generator::{Generator, Measured, Plan};
 use super::mix::EventSource;
 use super::run::{Costs, LeaderKill, NodeCost, Run};
+use super::sender::Sender;
 use super::target::{KilledLeader, NO_PROGRESS_TIMEOUT, Node, Target, check_transport};
+use crate::Cluster;
 use crate::base::checksum::fold64;
 use crate::base::pace::Pace;
 use crate::cli::health::ANSWER_TIMEOUT;
 use crate::cli::health::stages::Stages;
+use crate::cli::local::echo::Echo;
 use crate::cli::local::processes::{self, Interrupts, MachineTicks, Usage};
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
-use crate::{Cluster, Publisher};
 
 /// The load begins this long after it is planned, so that its threads have time to start.
 const START_DELAY: Duration = Duration::from_millis(50);
@@ -46,7 +48,7 @@ pub fn measure(
     let leader = status.and_then(|status| status.leader_id);
     let reader =
         options.end_to_end.then(|| Reader::open(target, &nodes, leader, options, interrupt)).transpose()?;
-    let publishers = open_publishers(&target.cluster, options, interrupt)?;
+    let senders = open_senders(&target.cluster, options, interrupt)?;
     let now_ns = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let consumer =
         options.mix.consumer.then(|| LoadConsumer::open(&target.cluster, options, now_ns())).transpose()?;
@@ -63,7 +65,7 @@ pub fn measure(
         // By default, a spinning load makes no pause between sends, so each event leaves at its scheduled time.
         send_interval: options.send_interval.or(options.spin.then_some(Duration::ZERO)),
     };
-    let generators = generators(publishers, options, plan, interrupt).collect();
+    let generators = generators(senders, options, plan, interrupt).collect();
     let sleeper =
         Sleeper { interrupt, thread: std::thread::current(), is_load_spinning: options.spin.into() };
 
@@ -184,12 +186,12 @@ fn panicked<T>(_: T) -> Failure {
     Failure::new(FAILED, "a thread of the load panicked")
 }
 
-fn open_publishers(
+fn open_senders(
     cluster: &Cluster,
     options: &BenchOptions,
     interrupt: &Interrupt,
-) -> Result<Vec<Publisher>, Failure> {
-    let mut publishers = Vec::new();
+) -> Result<Vec<Sender>, Failure> {
+    let mut senders = Vec::new();
     for _ in 0..options.connections {
         interrupt.check()?;
         let mut publisher = cluster.anonymous_publisher()?;
@@ -202,25 +204,28 @@ fn open_publishers(
             let _ = publisher.as_fd();
         }
         interrupt.add_waker(publisher.waker());
-        publishers.push(publisher);
+        senders.push(match options.call {
+            true => Sender::Caller(publisher.into_caller(Echo::NAME)?),
+            false => Sender::Publisher(publisher),
+        });
     }
-    Ok(publishers)
+    Ok(senders)
 }
 
 fn generators<'a>(
-    publishers: Vec<Publisher>,
+    senders: Vec<Sender>,
     options: &BenchOptions,
     plan: Plan,
     interrupt: &'a Interrupt,
 ) -> impl Iterator<Item = Generator<'a>> {
-    let connections = publishers.len() as u32;
+    let connections = senders.len() as u32;
     let interval = plan.pace.map_or(Duration::ZERO, |pace| Duration::from_nanos(pace.due_ns(1)));
-    (0u32..).zip(publishers).map(move |(place, publisher)| {
+    (0u32..).zip(senders).map(move |(place, sender)| {
         // The connections start evenly spread over the interval between two events, so that they don't send at the same time.
         let shift = (interval * place / connections).min(Duration::from_secs(1));
         // The seed differs for each run and connection, so that random ids don't repeat.
         let events = EventSource::new(options.mix, options.size, fold64(plan.start_unix_ns, place.into()));
-        Generator::new(publisher, events, Plan { shift, ..plan }, interrupt)
+        Generator::new(sender, events, Plan { shift, ..plan }, interrupt)
     })
 }
 

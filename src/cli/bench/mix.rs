@@ -11,12 +11,13 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::sender::Sender;
 use crate::base::prng::Prng;
 use crate::cli::terminal::exit::Failure;
 use crate::client::Timing;
-use crate::{Due, Error, Event, Publisher};
+use crate::{Due, Error, Event};
 
-const TOPIC: &str = "bench";
+pub const TOPIC: &str = "bench";
 pub const KEPT_TOPIC: &str = "bench.kept";
 const TABLE: &str = "bench.rows";
 const TIMERS_TOPIC: &str = "bench.timers";
@@ -151,12 +152,8 @@ impl EventSource {
         }
     }
 
-    /// Like [`Publisher::try_send`], with the next event. Returns its sequence, or `None` if the publisher's window is full.
-    pub fn try_send(
-        &mut self,
-        publisher: &mut Publisher,
-        timestamp_unix_ns: u64,
-    ) -> Result<Option<u64>, Error> {
+    /// Sends the next event. Returns its sequence, or `None` if the window is full.
+    pub fn try_send(&mut self, sender: &mut Sender, timestamp_unix_ns: u64) -> Result<Option<u64>, Error> {
         if self.has_random_bodies {
             self.prng.fill(&mut self.body);
         }
@@ -165,9 +162,9 @@ impl EventSource {
         let id = has_id.then(|| format!("{:016x}{:08x}", self.prng.next_u64(), self.prng.next_u64() >> 32));
         let mut send = |event: Event<'_>, timing: Timing<'_>| {
             let event = event.with_timestamp_unix_ns(timestamp_unix_ns);
-            let Some(id) = &id else { return publisher.try_send_timed(event, timing) };
+            let Some(id) = &id else { return sender.try_send(event, timing) };
             let attributes = [event.attributes, &[("tercet.id", id.as_bytes())]].concat();
-            publisher.try_send_timed(event.with_attributes(&attributes), timing)
+            sender.try_send(event.with_attributes(&attributes), timing)
         };
         // One random number chooses among row, kept event, timer and plain event, because these exclude each other.
         let part = self.prng.below(PARTS);

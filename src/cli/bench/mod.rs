@@ -19,6 +19,7 @@ mod logs;
 mod mix;
 mod report;
 mod run;
+mod sender;
 mod setup;
 mod target;
 mod timeline;
@@ -66,6 +67,10 @@ pub fn run(options: &BenchOptions) -> Outcome {
 
     let mut report = Report::begin(&target, environment, setup)?;
     measure(&mut target, options, &mut report, &interrupt)?;
+    if options.call {
+        // `build-pgo` has no other nodes with this service, and a killed process writes no counts.
+        target.stop();
+    }
     if let Some(dir) = &options.output {
         write_files(dir, &report)
             .map_err(|error| Failure::new(FAILED, format!("cannot write to {}: {error}", dir.display())))?;
@@ -90,6 +95,9 @@ fn check_options(options: &BenchOptions) -> Result<(), Failure> {
         )));
     }
     options.mix.check()?;
+    if options.call && options.mix.timers > 0.0 {
+        return Err(Failure::usage("a call can't be delayed; omit --call or --timers"));
+    }
     if options.end_to_end && options.mix.timers > 0.0 {
         return Err(Failure::usage(
             "--end-to-end can't measure events that timers delay; omit it, or --timers",
@@ -127,6 +135,7 @@ fn check_options(options: &BenchOptions) -> Result<(), Failure> {
         ("--nodes", options.nodes.is_some()),
         ("--durability", options.durability.is_some()),
         ("--node-cores", options.node_cores.is_some()),
+        ("--call", options.call),
     ];
     if let Some((flag, _)) = for_own_nodes.iter().find(|(_, is_set)| *is_set && options.servers.is_some()) {
         return Err(Failure::usage(format!(

@@ -285,7 +285,7 @@ pub fn latencies(run: &Run) -> Vec<Vec<String>> {
     head.extend(QUANTILES.iter().map(|quantile| quantile.name.to_owned()));
     let mut rows = vec![head];
     let delivered = run.end_to_end.as_ref().map(|delivery| ("subscriber", &delivery.latency));
-    for (name, latency) in std::iter::once(("acknowledgement", &run.latency)).chain(delivered) {
+    for (name, latency) in std::iter::once((run.awaited, &run.latency)).chain(delivered) {
         let mut row = vec![name.to_owned()];
         row.extend(quantiles(latency));
         rows.push(row);

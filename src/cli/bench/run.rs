@@ -115,6 +115,8 @@ pub struct Run {
     pub send_interval: Option<Duration>,
     /// The load must not share a core with the nodes, so the report doesn't advise `taskset`.
     pub needs_own_core: bool,
+    /// The end of the latency: `acknowledgement` or `reply`.
+    pub awaited: &'static str,
     pub latency: Timeline,
     /// The generator has sent 99 % of the events at most this long after their planned time.
     pub late_p99_ns: u64,
@@ -157,6 +159,7 @@ impl Run {
             connections: options.connections,
             send_interval: options.send_interval,
             needs_own_core: options.spin || options.node_cores.is_some(),
+            awaited: if options.call { "reply" } else { "acknowledgement" },
             latency,
             late_p99_ns: lateness.quantile_ns(0.99),
             scheduled: sum(|one| one.scheduled),
@@ -352,6 +355,7 @@ pub mod tests {
             connections: 1,
             send_interval: None,
             needs_own_core: false,
+            awaited: "acknowledgement",
             latency,
             late_p99_ns: 100_000,
             scheduled: 10_000,

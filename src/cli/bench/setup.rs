@@ -20,6 +20,7 @@ pub const NODES_DEFAULT: u16 = 3;
 pub struct Setup {
     pub spin: bool,
     pub shared_memory: bool,
+    call: bool,
     window: Option<u16>,
     mix: Mix,
     /// `None` with `--servers`.
@@ -43,6 +44,7 @@ impl Setup {
         Ok(Self {
             spin: options.spin,
             shared_memory: options.shared_memory,
+            call: options.call,
             window: options.window,
             mix: options.mix,
             cluster,
@@ -65,6 +67,7 @@ impl Setup {
         });
         result.insert("spin".to_owned(), self.spin.into());
         result.insert("shared_memory".to_owned(), self.shared_memory.into());
+        result.insert("call".to_owned(), self.call.into());
         result.insert("window".to_owned(), self.window.into());
         result.insert("features".to_owned(), self.mix.to_json());
         result.insert("node_cores".to_owned(), Some(cores).filter(|cores| !cores.is_empty()).into());
@@ -104,6 +107,9 @@ impl OwnCluster {
             threads.cores.clone_from(&nodes[0].pinned);
         }
         threads.mode = threads.resolved_mode(peers);
+        if options.call && threads.idle == IdleStrategy::Spin && threads.mode == ThreadingMode::Shared {
+            sources.environment.insert(0, ("TERCET_THREADS_SERVICE".to_owned(), "node".to_owned()));
+        }
         Ok(Self { sources, nodes, threads })
     }
 }
@@ -126,6 +132,7 @@ pub fn read_options(result: &Value) -> Value {
     json!({
         "spin": result["spin"].as_bool().unwrap_or(false),
         "shared_memory": result["shared_memory"].as_bool().unwrap_or(false),
+        "call": result["call"].as_bool().unwrap_or(false),
         "window": result["window"],
         "features": result["features"],
         "nodes": result["environment"]["nodes"],
@@ -144,6 +151,7 @@ pub fn describe_options(result: &Value) -> String {
     let words = [
         (options["spin"] == true).then(|| "--spin".to_owned()),
         (options["shared_memory"] == true).then(|| "--shared-memory".to_owned()),
+        (options["call"] == true).then(|| "--call".to_owned()),
         options["window"].as_u64().map(|events| format!("--window {events}")),
         options["nodes"].as_u64().map(|nodes| format!("--nodes {nodes}")),
         name(&options["durability"]).map(|durability| format!("--durability {durability}")),

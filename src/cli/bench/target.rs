@@ -10,19 +10,20 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use super::args::BenchOptions;
-use super::mix::{KEPT_TOPIC, is_own_topic};
+use super::mix::{KEPT_TOPIC, TOPIC, is_own_topic};
 use super::setup::OwnCluster;
 use crate::base::text::shown;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::health::counter;
 use crate::cli::local::cluster::NodeProcesses;
+use crate::cli::local::echo::Echo;
 use crate::cli::local::processes::{self, Usage};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output;
 use crate::client::ArchiveChange;
 use crate::entry::FOREVER_NS;
 use crate::metrics::names;
-use crate::{Cluster, NodeStatus};
+use crate::{Cluster, Event, NodeStatus};
 
 /// The timeout of the clients. It also limits the wait for the last acknowledgements, and for a restarted node.
 pub const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +80,11 @@ impl Target {
                 let count = describe_nodes(nodes.len());
                 output::print_stderr(format_args!("no --servers: starting {count} on this machine"));
                 let dir = tempfile::Builder::new().prefix("tercet-bench-").tempdir()?;
-                (Some(NodeProcesses::start_quiet_on("bench", dir.path(), sources.clone(), nodes)?), Some(dir))
+                let flags: &[&str] = if options.call { &["--echo-service"] } else { &[] };
+                (
+                    Some(NodeProcesses::start_quiet_on("bench", dir.path(), sources.clone(), nodes, flags)?),
+                    Some(dir),
+                )
             }
         };
         let servers = own.as_ref().map(NodeProcesses::servers).or_else(|| options.servers.clone());
@@ -87,6 +92,10 @@ impl Target {
         // The started nodes have no certificates.
         let tls = if own.is_some() { TlsOptions::default() } else { options.tls.clone() };
         let cluster = connect::cluster(&servers, &tls, CLIENT_NAME, NO_PROGRESS_TIMEOUT)?;
+        if options.call {
+            // The load must not measure the start of the service.
+            cluster.anonymous_caller(Echo::NAME)?.call(Event::new(TOPIC, ""))?;
+        }
         // Any spin time asks for shared memory. The load only polls, so the time itself doesn't matter.
         let spin = if options.shared_memory { Duration::from_nanos(1) } else { Duration::ZERO };
         Ok(Self { cluster: cluster.with_spin(spin), tls, spin, own, dir })
@@ -164,6 +173,13 @@ impl Target {
         let at = Instant::now();
         leader.process.kill();
         Ok(KilledLeader { node_id: leader.id.0, at, usage })
+    }
+
+    /// Stops the started nodes cleanly, instead of killing them.
+    pub fn stop(&mut self) {
+        if let Some(own) = &mut self.own {
+            own.stop(NO_PROGRESS_TIMEOUT);
+        }
     }
 
     /// Starts a killed node, and waits until it is ready. Returns the id of its new process.

@@ -92,6 +92,7 @@ pub fn run(options: &DevOptions) -> Outcome {
         quiet: false,
         certs: certs.clone(),
         program,
+        flags: &[],
     };
     let mut cluster = NodeProcesses::start(&plan)?;
     wait_for_start(&mut signals, &mut cluster, certs.as_deref())?;

@@ -9,6 +9,7 @@ use clap::Args;
 
 use crate::Node;
 use crate::cli::args::node::{NodeOptions, explain_bad_dir_name, settings};
+use crate::cli::local::echo::Echo;
 use crate::cli::terminal::exit::Outcome;
 use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
 use crate::cli::terminal::log_lines;
@@ -26,6 +27,9 @@ pub struct RunOptions {
     /// DANGER: may permanently lose acknowledged events. Use only if the node's error message tells you to
     #[arg(long)]
     pub accept_loss: bool,
+    /// Run the service of `tercet bench --call`
+    #[arg(long, hide = true)]
+    pub echo_service: bool,
 }
 
 /// How often the main thread checks for signals and for a failed node.
@@ -45,8 +49,11 @@ pub fn run<D: Disk + Clone + 'static>(
     }
 
     let mut signals = node_signals()?;
-    let node =
-        extend(Node::builder(settings.clone())).accept_loss(options.accept_loss).start_on(disk.clone())?;
+    let mut builder = extend(Node::builder(settings.clone()));
+    if options.echo_service {
+        builder = builder.service(Echo::NAME, Echo::default);
+    }
+    let node = builder.accept_loss(options.accept_loss).start_on(disk.clone())?;
     settings.leave_spinning_cores().into_iter().for_each(log_lines::move_thread);
     let monitor = node.monitor().clone();
     log_lines::set_leadership(move || monitor.leadership());

@@ -77,6 +77,8 @@ pub struct Plan {
     pub certs: Option<PathBuf>,
     /// `None`: each node is a `tercet node`.
     pub program: Option<Program>,
+    /// More arguments of `tercet node`.
+    pub flags: &'static [&'static str],
 }
 
 /// Where a node runs. The default leaves that to the kernel and to the node's settings.
@@ -94,6 +96,7 @@ pub struct LocalNode {
     pub data_dir: PathBuf,
     pub process: NodeProcess,
     program: Option<Program>,
+    flags: &'static [&'static str],
     config: PathBuf,
     /// The file for the node's log messages. `None`: they go to the stderr of this process.
     log: Option<PathBuf>,
@@ -145,7 +148,7 @@ impl NodeProcesses {
 
     /// Starts three nodes on free ports, which log to files in `dir`, and waits for their leader.
     pub fn start_quiet(name: &'static str, dir: &Path, sources: Sources) -> Result<Self, Failure> {
-        Self::start_quiet_on(name, dir, sources, &vec![NodeCores::default(); 3])
+        Self::start_quiet_on(name, dir, sources, &vec![NodeCores::default(); 3], &[])
     }
 
     /// Like [`start_quiet`](Self::start_quiet), with one node for each element of `cores`.
@@ -154,6 +157,7 @@ impl NodeProcesses {
         dir: &Path,
         sources: Sources,
         cores: &[NodeCores],
+        flags: &'static [&'static str],
     ) -> Result<Self, Failure> {
         let addresses = free_addresses(2 * cores.len())?;
         let ports = addresses
@@ -161,7 +165,7 @@ impl NodeProcesses {
             .map(|pair| NodePorts { client: pair[0].port(), peer: pair[1].port() })
             .collect();
         let plan =
-            Plan { name, dir: dir.to_owned(), ports, sources, quiet: true, certs: None, program: None };
+            Plan { name, dir: dir.to_owned(), ports, sources, quiet: true, certs: None, program: None, flags };
         let mut cluster = Self::start_on(&plan, cores)?;
         cluster.wait_ready(|| Ok(()))?;
         wait_leader(&Cluster::at(&cluster.addresses())?, START_TIMEOUT)?;
@@ -289,6 +293,7 @@ fn prepare_node(
         data_dir,
         process: NodeProcess::default(),
         program: plan.program.clone(),
+        flags: plan.flags,
         config,
         log,
         cores: cores.all.clone(),
@@ -321,6 +326,7 @@ impl LocalNode {
             Some(log) => Box::new(append_to(log)),
             None => Box::new(move |line| print_stderr(format_args!("node {id}: {line}"))),
         };
+        command.args(self.flags);
         let program = shown(command.get_program().as_encoded_bytes());
         self.process = NodeProcess::start(command, None, on_line).map_err(|error| {
             let advice = match error.kind() {

@@ -5,6 +5,7 @@ pub(crate) mod certs;
 pub(crate) mod cluster;
 pub mod comparison;
 pub mod cores;
+pub mod echo;
 pub(crate) mod machine;
 pub mod node_process;
 pub mod ports;
