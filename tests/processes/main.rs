@@ -2,6 +2,7 @@
 
 mod applications;
 mod batches;
+mod calls;
 #[path = "../certificates/mod.rs"]
 mod certificates;
 mod cli;

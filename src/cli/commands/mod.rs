@@ -52,7 +52,7 @@ use self::member::MemberCommand;
 use self::node::RunOptions;
 use self::producer::ProducerCommand;
 use self::publish::PublishOptions;
-use self::query::QueryOptions;
+use self::query::{CallOptions, QueryOptions};
 use self::service::ServiceCommand;
 use self::status::StatusOptions;
 use self::subscribe::SubscribeOptions;
@@ -108,6 +108,8 @@ pub enum Command {
     /// Run the command of `tercet lock`, and end it if the lock is not renewed
     #[command(hide = true)]
     LockGuard(GuardOptions),
+    /// Publish a request for the service that runs in the nodes, and print its reply
+    Call(CallOptions),
     /// Ask the service that runs in the nodes, and print its answer
     Query(QueryOptions),
     /// Show the state of each node (exit code 3 if the cluster cannot store events)
@@ -201,6 +203,7 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
         Command::Timer { command } => timer::run(&command),
         Command::Lock(options) => lock::run(&options),
         Command::LockGuard(options) => lock::guard::run(&options),
+        Command::Call(options) => query::call(&options),
         Command::Query(options) => query::run(&options),
         Command::Ids(options) => ids::run(&options),
         Command::Status(options) => status::run(&options),

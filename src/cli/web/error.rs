@@ -161,7 +161,11 @@ impl From<Error> for WebError {
     fn from(error: Error) -> Self {
         let status = match error {
             Error::IdReused { .. } => return Self::new(OTHER_EVENT, "Conflict", error),
-            Error::Trimmed { .. } | Error::TimeTrimmed { .. } | Error::EventsLost { .. } => GONE,
+            Error::Trimmed { .. }
+            | Error::TimeTrimmed { .. }
+            | Error::EventsLost { .. }
+            | Error::ReplyForgotten { .. } => GONE,
+            Error::Rejected { .. } => "422 Unprocessable Content",
             Error::EventTooLarge { .. } => TOO_LARGE,
             Error::Conflict { .. } => "412 Precondition Failed",
             Error::TablesFull { .. } | Error::IdsFull { .. } => "507 Insufficient Storage",

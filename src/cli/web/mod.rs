@@ -13,11 +13,11 @@ mod overview;
 mod parameters;
 mod publish;
 mod publishers;
-mod query;
 mod read;
 mod rows;
 mod search;
 mod selection;
+mod services;
 mod source;
 mod tables;
 mod timers;
@@ -41,8 +41,8 @@ use self::overview::{CachedAnswer, Overview, ask_standbys};
 use self::parameters::Parameters;
 use self::publish::publish;
 use self::publishers::Publishers;
-use self::query::{Queries, parse_service_name};
 use self::read::{Streams, read};
+use self::services::{ServicePath, Services};
 use self::tables::{Tables, Target};
 use self::topics::Topics;
 use crate::base::text::shown;
@@ -73,7 +73,7 @@ pub struct WebOptions {
     /// Address for browsers and programs. If other machines can reach it, it needs --token-file
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8080")]
     pub listen: SocketAddr,
-    /// Also accept events, and changes of tables
+    /// Also accept events, calls of the service, and changes of tables
     #[arg(long)]
     pub allow_publish: bool,
     /// Accept requests of the pages at this address, such as https://log.example.com. Can be repeated
@@ -147,7 +147,7 @@ struct Web {
     table_list: CachedAnswer,
     tables: Tables,
     topics: Topics,
-    queries: Queries,
+    services: Services,
     /// Limits the open answers with events or rows, and ends them when the server stops.
     streams: Arc<Streams>,
 }
@@ -174,7 +174,7 @@ pub fn run(options: &WebOptions) -> Outcome {
         table_list: CachedAnswer::new(|cluster| Ok(TableList::read(cluster)?.to_json())),
         tables: Tables::new(for_requests)?,
         topics: Topics::default(),
-        queries: Queries::default(),
+        services: Services::default(),
         streams: Arc::clone(&streams),
     };
 
@@ -238,7 +238,7 @@ impl Web {
             "/v1/events" => &["GET", "HEAD", "POST"],
             "/v1/timers" => &["GET", "HEAD", "DELETE"],
             "/v1/consumers/retry" | "/v1/transactions" => &["POST"],
-            _ if parse_service_name(&path).is_some() => &["POST"],
+            _ if ServicePath::parse(&path).is_some() => &["POST"],
             _ if page.is_some() => &["GET", "HEAD"],
             _ => return Err(WebError::not_found(&shown(&method), &shown(&path))),
         };
@@ -260,9 +260,8 @@ impl Web {
         }
 
         let parameters = Parameters::of(&exchange.request)?;
-        if let Some(name) = parse_service_name(&path) {
-            let name = decode_path(name).map_err(WebError::bad_input)?;
-            return self.queries.answer(exchange, name, parameters, &self.publishers);
+        if let Some(path) = ServicePath::parse(&path) {
+            return self.route_service(exchange, &path, parameters);
         }
         let answer = match path.as_str() {
             _ if method == "POST" => self.change(exchange, parameters)?,
@@ -274,6 +273,24 @@ impl Web {
             path => self.show(path, parameters)?,
         };
         Ok(exchange.answer("200 OK", JSON, &to_json_line(&answer))?)
+    }
+
+    fn route_service(
+        &self,
+        exchange: &mut Exchange,
+        path: &ServicePath<'_>,
+        parameters: Parameters,
+    ) -> Result<(), WebError> {
+        let decode = |name| decode_path(name).map_err(WebError::bad_input);
+        match *path {
+            ServicePath::Query(name) => {
+                self.services.query(exchange, &decode(name)?, parameters, &self.publishers)
+            }
+            ServicePath::Call(name) => {
+                self.check_allows_publish()?;
+                self.services.call(exchange, &decode(name)?, parameters, &self.publishers)
+            }
+        }
     }
 
     fn route_table(&self, exchange: &mut Exchange, Target { table, key }: &Target) -> Result<(), WebError> {

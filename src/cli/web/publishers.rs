@@ -193,11 +193,7 @@ impl Publishers {
                 }
             }
 
-            // The cluster deletes an anonymous producer only after it was idle for `ABANDONED_AFTER_NS`. Storing this event would have
-            // restarted that time. So after a shorter call the event isn't stored, and a new publisher can safely send it again.
-            let is_short = started.elapsed() < Duration::from_nanos(ABANDONED_AFTER_NS / 2);
-            let can_retry = is_short && matches!(reason(&error), Error::IdentityExpired { .. });
-            if !can_retry {
+            if !is_safe_to_repeat(&error, started) {
                 return Err(to_web_error(error));
             }
         }
@@ -229,6 +225,15 @@ impl Publishers {
         }
         published
     }
+}
+
+/// Whether a new anonymous publisher can send the event again, after this error of a call that has begun at `started`.
+///
+/// The cluster deletes an anonymous producer only after it was idle for `ABANDONED_AFTER_NS`. Storing the event would have restarted that
+/// time. So after a shorter call the event isn't stored.
+pub fn is_safe_to_repeat(error: &Error, started: Instant) -> bool {
+    let is_short = started.elapsed() < Duration::from_nanos(ABANDONED_AFTER_NS / 2);
+    is_short && matches!(reason(error), Error::IdentityExpired { .. })
 }
 
 fn has_id(event: &Event<'_>) -> bool {

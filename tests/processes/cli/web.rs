@@ -1,6 +1,7 @@
 //! `tercet web`, with real clients.
 
 mod browser;
+mod calls;
 mod keys;
 mod limits;
 mod nginx;
