@@ -266,6 +266,10 @@ impl Engine {
             Err(Error::NotAcknowledged { sequence, reason })
                 if first_unstored.is_some_and(|first| sequence >= first.0) =>
             {
+                // This error says all, so the caller's end needs no warning about the same call.
+                if core.outbox.len() == 1 {
+                    core.forget_pending();
+                }
                 Err(*reason)
             }
             Err(error) => Err(error),
