@@ -10,7 +10,7 @@ use super::own_snapshots::{Checksum, OwnSnapshotHeader};
 use super::replies::StoredReplies;
 use super::rings::{Phase, ServiceAssignment, Wanted};
 use super::snapshot::StateReader;
-use super::{End, Machine, Running, ServiceRunner, defect, guard, replaces_outvoted, shorten};
+use super::{End, Running, ServiceRunner, defect, guard, replaces_outvoted, shorten};
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::entry::Proof;
 
@@ -44,15 +44,15 @@ impl<R: Read> Read for Checked<R> {
 
 /// Loads a snapshot of either format.
 pub fn load_state(
-    machine: &mut Machine,
     proof: Proof,
     state: &mut dyn Read,
+    load: impl FnOnce(&mut dyn Read) -> Result<(), String>,
 ) -> Result<StoredReplies, String> {
     let replies = match proof {
         Proof::NotCompared => StoredReplies::default(),
         Proof::Agreed | Proof::Unproven => StoredReplies::read(state).map_err(|error| error.to_string())?,
     };
-    guard(|| machine.load(state)).flatten().map_err(|text| shorten(&text))?;
+    guard(|| load(state)).flatten().map_err(|text| shorten(&text))?;
     Ok(replies)
 }
 
@@ -94,12 +94,12 @@ impl ServiceRunner {
         let mut machine = guard(|| (self.plan.create)()).map_err(defect)?;
         let mut replies = StoredReplies::default();
         if let Some((_, mut state)) = own {
-            replies = load_state(&mut machine, proof, &mut state).map_err(not_loaded)?;
+            replies = load_state(proof, &mut state, |state| machine.load(state)).map_err(not_loaded)?;
             tracing::info!("the {noun} has loaded this node's own snapshot at offset {offset}");
         } else if saved.first_part > LogIndex::ZERO {
             let state = StateReader::new(&mut self.feed, &assignment, &self.control, wait);
             let mut state = Checked { state, checksum: tests_format.then(Checksum::default) };
-            let loaded = load_state(&mut machine, proof, &mut state);
+            let loaded = load_state(proof, &mut state, |state| machine.load(state));
             let checksum = state.finish_checksum();
             start.next_output = state.state.finish()?.next_output;
             replies = loaded.map_err(not_loaded)?;

@@ -38,7 +38,7 @@ pub use compare::replaces_outvoted;
 pub use load::load_state;
 pub use machine::{AppliedOutputs, Input, Machine, StateMachine, WriteState};
 pub use marker::{Marker, Markers};
-pub use outputs::is_same_output;
+pub use outputs::{KeptOutputs, is_same_output};
 pub use own_snapshots::{OwnSnapshotHeader, SnapshotDirectory, SnapshotFiles};
 pub use question::{Answer, Question};
 pub use replies::{LAYOUTS, StoredReplies};
@@ -58,7 +58,6 @@ use std::sync::mpsc::sync_channel;
 use self::callers::Callers;
 use self::compare::Voting;
 use self::feed::{Cursor, Feed};
-use self::outputs::KeptOutputs;
 use self::own_snapshots::OwnSnapshots;
 use self::replies::Call;
 use self::snapshot::{Destinations, Saver};
@@ -145,7 +144,7 @@ pub struct Surroundings {
 }
 
 /// Why the state machine is dropped.
-enum End {
+pub enum End {
     /// The log begins at this entry, after the next one that is needed. A saved state has to replace the machine.
     Trimmed(LogIndex),
     /// At this `compare` entry, a majority had another state.

@@ -27,7 +27,7 @@ pub fn is_same_output(stored: &EventView<'_>, own: &EventView<'_>) -> bool {
 }
 
 #[derive(Default)]
-pub(super) struct KeptOutputs {
+pub struct KeptOutputs {
     /// Each item is written as a part of one entry. The oldest is first.
     kept: VecDeque<ServiceOutputs>,
     bytes: usize,
@@ -41,11 +41,11 @@ pub(super) struct KeptOutputs {
 
 impl KeptOutputs {
     /// A new state machine continues with this output. All earlier ones are in the log.
-    pub(super) fn restart(&mut self, next_output: Sequence) {
+    pub fn restart(&mut self, next_output: Sequence) {
         *self = Self { next_output, unsent: self.unsent, ..Self::default() };
     }
 
-    pub(super) const fn next_output(&self) -> Sequence {
+    pub const fn next_output(&self) -> Sequence {
         self.next_output
     }
 
@@ -54,7 +54,7 @@ impl KeptOutputs {
     }
 
     /// Adds the outputs of one event. If an entry can't hold them, they are cut into pieces, at the same places on every node.
-    pub(super) fn add(&mut self, bytes: &[u8]) {
+    pub fn add(&mut self, bytes: &[u8]) {
         let mut count = 0;
         let mut piece = 0..0;
         for output in checked_events(bytes) {
@@ -106,7 +106,7 @@ impl KeptOutputs {
     }
 
     /// Compares an output in the log with the oldest kept output, and removes that kept output. Earlier sequences are ignored.
-    pub(super) fn compare(&mut self, offset: Offset, stored: &EventView<'_>) -> Result<(), End> {
+    pub fn compare(&mut self, offset: Offset, stored: &EventView<'_>) -> Result<(), End> {
         let own = self.kept.front().and_then(|oldest| next_checked(&oldest.bytes[self.compared_bytes..]));
         if stored.sequence < own.map_or(self.next_output, |(own, _)| own.sequence) {
             return Ok(());
@@ -124,7 +124,7 @@ impl KeptOutputs {
     }
 
     /// Call this after the outputs of an entry were compared. A piece is in one entry, so none of its outputs may be left.
-    pub(super) fn end_entry(&mut self, next_offset: Offset) -> Result<(), End> {
+    pub fn end_entry(&mut self, next_offset: Offset) -> Result<(), End> {
         let oldest = self.kept.front().filter(|_| self.compared_bytes > 0);
         let Some((left, _)) = oldest.and_then(|oldest| next_checked(&oldest.bytes[self.compared_bytes..]))
         else {

@@ -165,7 +165,7 @@ impl<'a> Reference<'a> {
             return Err(format!("a state counts with the proof {proof:?}"));
         }
         let mut machine = create_machine();
-        load_state(&mut machine, proof, &mut &found[..])
+        load_state(proof, &mut &found[..], |state| machine.load(state))
             .map_err(|text| format!("a state counts that can't be loaded: {text}"))?;
         let mut summary = summarize(&machine);
         summary.truncate(summary.len() - if proof == Proof::Unproven { 8 } else { 0 });
