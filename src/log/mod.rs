@@ -59,6 +59,7 @@ mod scanner;
 mod segment;
 mod segments;
 mod spares;
+mod stopped;
 mod store;
 mod syncs;
 mod topic_counter;
@@ -88,6 +89,7 @@ pub use replaced::ReplacedLog;
 pub use reserve::{Borrower, ReservePlan};
 pub use segment::{CatalogChange, Segment, SegmentStart};
 pub use spares::FREE_FILES_MAX;
+pub use stopped::StoppedLog;
 pub use store::{Flushed, IdleWork, LogStore, Recovered, Written};
 pub use syncs::{SyncOutcome, SyncTask};
 pub use topics::{

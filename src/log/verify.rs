@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::LogOptions;
 use super::checkpoint::{Checkpoint, StoredCheckpoint};
 use super::checkpoint_files::CheckpointFiles;
-use super::disk::{Disk, DiskErrorKind};
+use super::disk::{Disk, DiskErrorKind, Lock};
 use super::error::LogError;
 use super::hard_state::{HardStateFile, StoredHardState};
 use super::identity::Identity;
@@ -67,6 +67,14 @@ pub fn find_last_row<D: Disk>(disk: &D, data_dir: &Path, options: &LogOptions) -
     row.standing.zip(row.found)
 }
 
+/// Other readers share the lock. A directory without a lock file was never opened, and must not get one here.
+pub(super) fn lock_for_reading(disk: &impl Disk, data_dir: &Path) -> Result<Option<Lock>, LogError> {
+    match disk.lock(&data_dir.join(LOCK_NAME), false) {
+        Err(error) if error.kind() == DiskErrorKind::NotFound => Ok(None),
+        lock => Ok(Some(lock?)),
+    }
+}
+
 /// Reads and verifies a whole directory and passes every entry to `visitor`. Changes nothing. The report contains a
 /// torn write above the watermark; damage below it is an error.
 ///
@@ -79,12 +87,7 @@ pub fn verify<D: Disk>(
     visitor: &mut dyn FnMut(&EntryView<'_>, LogIndex),
 ) -> Result<VerifyReport, LogError> {
     let identity = Identity::read(disk, data_dir)?;
-    // A directory without a lock file was never opened, and must not get one here.
-    let _lock = match disk.lock(&data_dir.join(LOCK_NAME), false) {
-        Ok(lock) => Some(lock),
-        Err(error) if error.kind() == DiskErrorKind::NotFound => None,
-        Err(error) => return Err(error.into()),
-    };
+    let _lock = lock_for_reading(disk, data_dir)?;
     let (_, hard_state) = HardStateFile::open(disk, &data_dir.join(HARD_STATE_NAME), false)?;
     let log_directory = LogDirectory::new(disk, data_dir, options, identity.cluster_id);
     let survey = log_directory.survey(Depth::All, &mut EntriesOnly(visitor))?;
