@@ -56,7 +56,7 @@ mod modules {
     pub mod agent;
     #[cfg(feature = "node")]
     pub mod archive;
-    #[cfg(feature = "cli")]
+    #[cfg(feature = "node")]
     pub mod backup;
     pub mod base;
     #[cfg(feature = "cli")]
@@ -115,7 +115,9 @@ pub use entry::Durability;
 pub use node::{Node, NodeBuilder, NodeError};
 pub use protocol::client::NodeRole;
 #[cfg(feature = "node")]
-pub use service::{Service, ServiceOutput, ServiceTest, WriteState};
+pub use service::{
+    Difference, ReplayError, ReplaySource, Service, ServiceOutput, ServiceReply, ServiceTest, WriteState,
+};
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]

@@ -103,16 +103,25 @@ impl ArchiveNeeds {
         trims.map(|trim| trim.log_start).fold(self.first_stored, Offset::max)
     }
 
+    /// A backup can have newer rules than its log.
+    ///
+    /// # Errors
+    /// The disk fails, or those rules are damaged.
+    pub fn note_backup_rules(&mut self, disk: &impl Disk, data_dir: &Path) -> Result<(), NodeFailure> {
+        // A node has that file only if somebody has copied it there, perhaps from another cluster.
+        let is_node = Identity::read(disk, data_dir).is_ok_and(|identity| !identity.is_backup());
+        if !is_node && let Some(rules) = read_backup_rules(disk, data_dir)? {
+            self.note_rules(Arc::new(rules));
+        }
+        Ok(())
+    }
+
     /// Opens the archive of the same data directory, under the newest rules that it has. `None`: there have never been any.
     ///
     /// # Errors
     /// The disk fails, or the rules of a backup are damaged.
     pub fn open<D: Disk>(&mut self, disk: D, data_dir: &Path) -> Result<Option<Archive<D>>, NodeFailure> {
-        // A node has that file only if somebody has copied it there, perhaps from another cluster.
-        let is_node = Identity::read(&disk, data_dir).is_ok_and(|identity| !identity.is_backup());
-        if !is_node && let Some(rules) = read_backup_rules(&disk, data_dir)? {
-            self.note_rules(Arc::new(rules));
-        }
+        self.note_backup_rules(&disk, data_dir)?;
         (self.rules.index > LogIndex::ZERO)
             .then(|| open_archive(disk, data_dir, Arc::clone(&self.rules), &self.history))
             .transpose()

@@ -139,8 +139,9 @@ impl<'a> Copier<'a> {
         // If the log is trimmed, the answer begins at the log's start.
         let entries = self.log.read_log(LogIndex(1))?;
         let first = &entries[0];
-        let checkpoint =
-            (first.index() > LogIndex(1)).then(|| self.read_checkpoint(first.index())).transpose()?;
+        let checkpoint = (first.index() > LogIndex(1))
+            .then(|| read_checkpoint(&mut self.log, first.index()))
+            .transpose()?;
         if let Some(checkpoint) = &checkpoint {
             // The copy must reach the checkpoint, and the service's snapshot that has allowed the trim.
             end = self.log.commit_index()?.max(checkpoint.id.index);
@@ -165,18 +166,6 @@ impl<'a> Copier<'a> {
             remove_copy(self.dir)?;
         }
         copied
-    }
-
-    /// Reads a checkpoint that leaves no gap before the log, which starts at `first`.
-    fn read_checkpoint(&mut self, first: LogIndex) -> Result<Checkpoint, Error> {
-        for _ in 0..CHECKPOINT_ATTEMPTS_MAX {
-            match Checkpoint::decode(&self.log.read_checkpoint()?) {
-                Ok(checkpoint) if checkpoint.id.index.next() >= first => return Ok(checkpoint),
-                // The checkpoint comes from a node that is behind. Or a node has failed, so the parts come from different nodes.
-                _ => std::thread::sleep(CHECKPOINT_PAUSE),
-            }
-        }
-        Err(Error::NotReady { text: "no node sent a state that reaches the log; try again".to_owned() })
     }
 
     fn fill(&mut self, mut copy: LogCopy, start: Start<'_>) -> Result<Option<Backup>, BackupError> {
@@ -246,6 +235,18 @@ impl<'a> Copier<'a> {
             archive.rules().erasures.iter().any(|erasure| erasure.before > needs.first_stored);
         Ok(write_backup_rules(&RealDisk, self.dir, archive.rules())?)
     }
+}
+
+/// Reads a checkpoint that leaves no gap before the log, which starts at `first`.
+pub fn read_checkpoint(log: &mut LogSource, first: LogIndex) -> Result<Checkpoint, Error> {
+    for _ in 0..CHECKPOINT_ATTEMPTS_MAX {
+        match Checkpoint::decode(&log.read_checkpoint()?) {
+            Ok(checkpoint) if checkpoint.id.index.next() >= first => return Ok(checkpoint),
+            // The checkpoint comes from a node that is behind. Or a node has failed, so the parts come from different nodes.
+            _ => std::thread::sleep(CHECKPOINT_PAUSE),
+        }
+    }
+    Err(Error::NotReady { text: "no node sent a state that reaches the log; try again".to_owned() })
 }
 
 /// Reads the topic lists of the events before `end`, each with its first offset. With these lists, a consumer of a rare topic continues

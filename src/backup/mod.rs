@@ -26,7 +26,7 @@ pub use self::archive::{
     write_backup_rules,
 };
 pub use self::copy::{LogCopy, read_options};
-pub use self::create::{Backup, Progress, Source, create, update};
+pub use self::create::{Backup, Progress, Source, create, read_checkpoint, update};
 pub use self::error::BackupError;
 pub use self::files::find_backup;
 pub use self::import::import_archive;

@@ -41,7 +41,7 @@ mod table;
 mod wait;
 
 pub use self::admin::archive::ArchiveState;
-#[cfg(feature = "cli")]
+#[cfg(feature = "node")]
 pub(crate) use self::admin::backup::LogSource;
 pub use self::admin::consumers::{ConsumerStatus, WorkerStatus};
 #[cfg(feature = "cli")]

@@ -8,7 +8,7 @@
 
 mod test;
 
-pub use self::test::{ServiceOutput, ServiceTest};
+pub use self::test::{Difference, ReplayError, ReplaySource, ServiceOutput, ServiceReply, ServiceTest};
 
 use std::error::Error;
 use std::io::{self, Read, Write};

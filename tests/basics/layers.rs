@@ -48,7 +48,23 @@ const RULES: &[(&str, &[&str])] = &[
         &["base", "entry", "raft", "stream", "log", "protocol", "archive", "config", "client", "node"],
     ),
     ("ops", &["base", "entry", "stream", "archive", "client"]),
-    ("service", &["base", "entry", "tables", "agent", "client", "node"]),
+    ("service", &["base", "entry", "protocol::client", "agent", "client", "node"]),
+    (
+        "service::test",
+        &[
+            "base",
+            "entry",
+            "stream",
+            "log",
+            "protocol::client",
+            "archive",
+            "tables",
+            "agent",
+            "client",
+            "backup",
+            "service",
+        ],
+    ),
     (
         "cli",
         &[

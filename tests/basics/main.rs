@@ -18,8 +18,10 @@ mod layers;
 #[path = "../../tools/examples/ledger.rs"]
 mod ledger;
 mod losses;
+mod replays;
 mod retries;
 mod selections;
+mod service_node;
 mod service_script;
 mod service_tests;
 mod states;

@@ -30,6 +30,7 @@ impl Service for Script {
             "tick" => outputs.send_later(Event::new("tick", body), Due::after(time))?,
             "expire" => outputs.put_expiring("rows", body, "", time)?,
             "put" => (0..number).try_for_each(|key| outputs.put("rows", key.to_string(), ""))?,
+            "reply" => outputs.reply("r".repeat(number as usize))?,
             "stamp" => outputs.send(Event::new("stamps", &event.timestamp_unix_ns.to_string()))?,
             _ => {}
         }

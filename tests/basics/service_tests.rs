@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use tercet::base::limits::{BATCH_EVENTS_MAX, QUERY_BYTES_MAX};
+use tercet::base::checksum::crc32;
+use tercet::base::limits::{QUERY_BYTES_MAX, REPLY_BYTES_MAX};
 use tercet::{Event, Outputs, Service, ServiceTest, StoredEvent, WriteState};
 
 use crate::files::{code_block, root};
@@ -26,6 +27,8 @@ enum Mistake {
     MapOrder,
     Clock,
     Address,
+    HashOrder,
+    ReplyOrder,
 }
 
 type Counts = HashMap<String, u64>;
@@ -43,6 +46,9 @@ impl Service for Words {
         let mut counts = self.counts.lock().expect("no panic");
         *counts.entry(word.to_owned()).or_default() += 1;
         self.total += 1;
+        if self.mistake == Mistake::ReplyOrder {
+            outputs.reply(format!("{counts:?}"))?;
+        }
         let body = match self.mistake {
             Mistake::MapOrder => format!("{counts:?}"),
             Mistake::Clock => format!("{:?}", SystemTime::now()),
@@ -54,6 +60,11 @@ impl Service for Words {
 
     fn query(&self, _: &[u8]) -> Vec<u8> {
         self.total.to_string().into_bytes()
+    }
+
+    fn hash(&self) -> Option<u64> {
+        let counts = self.counts.lock().expect("no panic");
+        (self.mistake == Mistake::HashOrder).then(|| crc32(format!("{counts:?}").as_bytes()).into())
     }
 
     fn save(&self) -> WriteState {
@@ -122,6 +133,8 @@ fn closure_with_shared_state_is_found() {
 #[test]
 fn nondeterminism_is_found() {
     assert_found(Mistake::MapOrder, 20, &["the body '{", "not deterministic"]);
+    assert_found(Mistake::ReplyOrder, 20, &["has the reply '{", "not deterministic"]);
+    assert_found(Mistake::HashOrder, 20, &["the last state has another `hash`", "not deterministic"]);
     assert_found(Mistake::Clock, 20, &["the body 'SystemTime", "not deterministic"]);
     assert_found(Mistake::Address, 1, &["the error 'bad total at 0x", "not deterministic"]);
 }
@@ -346,13 +359,40 @@ fn bad_input_fails_the_test() {
     assert_fails(|| run_script(|script| script.query(vec![0; QUERY_BYTES_MAX + 1])), &["the request has"]);
 }
 
-/// With another text, a service would stop at the dead letters that release 0.4.0 has written.
 #[test]
-fn service_keeps_its_error_for_too_many_outputs() {
-    let outputs = run_script(|script| script.publish(Event::new("put", &BATCH_EVENTS_MAX.to_string())));
-    let text =
-        "the outputs for the event at offset 1 exceed 64 events or 1 MiB; publish fewer or smaller events";
-    assert!(outputs[0].attributes.contains(&("tercet.error".to_owned(), text.into())), "{outputs:?}");
+fn call_returns_the_reply_or_the_error() {
+    run_script(|script| {
+        let with_id = Event::new("reply", "2").with_attributes(&[("tercet.id", b"o17")]);
+        let first = script.call(with_id).expect("a reply");
+        assert_eq!(
+            (&*first.body, first.offset, first.is_duplicate, first.outputs.len()),
+            (&b"rr"[..], 1, false, 1)
+        );
+        assert_eq!(script.call(Event::new("other", "")).expect("a reply").body, b"");
+        let again = script.call(with_id).expect("a reply");
+        assert_eq!(
+            (again.body, again.offset, again.is_duplicate, again.outputs.len()),
+            (first.body, 1, true, 0)
+        );
+
+        let published = Event::new("reply", "2").with_attributes(&[("tercet.id", b"o18")]);
+        script.publish(published);
+        let too_large = (REPLY_BYTES_MAX + 1).to_string();
+        for (event, part) in [
+            (published, "no longer stored"),
+            (Event::new("reply", "x"), "invalid digit"),
+            (Event::new("reply", &too_large), "the reply has 1048577 bytes"),
+            (Event::new("a b", ""), "bad topic"),
+        ] {
+            let error = script.call(event).expect_err(part).to_string();
+            assert!(error.contains(part), "{error}");
+        }
+    });
+}
+
+#[test]
+fn event_has_1000_outputs() {
+    assert_eq!(run_script(|script| script.publish(Event::new("put", "999"))).len(), 1000);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! An [`Admin`] itself changes only its connections, and what it knows of the nodes. The message decides whether the cluster changes.
 
 pub(super) mod archive;
-#[cfg(feature = "cli")]
+#[cfg(feature = "node")]
 pub(super) mod backup;
 mod bindings;
 pub(super) mod consumers;

@@ -205,7 +205,7 @@ impl Admin {
     }
 }
 
-#[cfg(feature = "cli")]
+#[cfg(feature = "node")]
 impl Cluster {
     /// The topics of the deleted events before `end`, as far back as the node knows them: the first offset of each part, and its
     /// encoded rows.

@@ -25,11 +25,11 @@ use std::time::Duration;
 use serde_json::Value;
 use tercet::base::checksum::crc32;
 use tercet::entry::CLUSTER_VERSION_MAX;
-use tercet::{Ack, Due, Event, Publisher, StartAt};
+use tercet::{Ack, Due, Event, Publisher, ServiceTest, StartAt};
 use tercet_lab::harness::cluster::{Cluster, Plan};
 use tercet_lab::harness::interrupt::Interrupt;
 use tercet_lab::services::WITH_LEDGER;
-use tercet_lab::services::ledger::{LEDGER, RECEIPTS, TRANSFERS};
+use tercet_lab::services::ledger::{LEDGER, Ledger, RECEIPTS, TRANSFERS};
 
 use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, run_with, wait_for};
 use crate::packed::{pack, pack_dir, unpack};
@@ -234,6 +234,11 @@ fn released_service_and_ids_are_continued() {
     let releases = list_releases("tests/releases/ledger", pack_ledger);
     assert!(!releases.is_empty());
     for release in releases {
+        let stopped = tempfile::tempdir().unwrap();
+        unpack(&release, stopped.path());
+        let mut replayed = ServiceTest::replay(LEDGER, Ledger::default, stopped.path(), ..).unwrap();
+        assert_eq!(replayed.query("2"), b"80 120");
+
         let cluster = start_released(&release);
         let client = cluster.client().unwrap().with_timeout(LIMIT);
         let mut publisher = client.publisher("another bank").unwrap();

@@ -1,14 +1,17 @@
 //! Repeats the record of a test on new services, and names the cause of a difference.
 //!
-//! Two correct snapshots of one state can differ, for example in the order of a `HashMap`. So this compares only outputs and answers.
+//! Two correct snapshots of one state can differ, for example in the order of a `HashMap`. So this compares only outputs, replies, answers
+//! and the last `hash`.
 //! A difference doesn't show its cause. The cause follows from the mildest run that still has a difference.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use super::describe::{contrast, contrast_outputs, describe_event, quote};
 use super::log::LoggedEvent;
 use super::short::{ShortReader, ShortWriter};
 use crate::base::ids::Sequence;
-use crate::entry::{DEAD_LETTER_SUFFIX, EventView, LETTER_ERROR_ATTRIBUTE, checked_events};
+use crate::entry::checked_events;
+use crate::protocol::client::ReplyKind;
 use crate::service::{Adapter, Service, WriteState};
 
 /// Each restart costs the size of the state. Events and queries each have this limit.
@@ -19,7 +22,6 @@ const PLAIN_RUNS: usize = 20;
 const REPEATED_STEPS: usize = 1000;
 /// The distance between restarts grows by this factor from run to run.
 const DISTANCE_FACTOR: usize = 3;
-const SHOWN_BYTES_MAX: usize = 200;
 
 const NOT_DETERMINISTIC: &str = "the service is not deterministic: look for a clock, a random number, an address, the order of a \
                                  `HashMap`, or state that `create` doesn't reset";
@@ -33,15 +35,18 @@ pub(super) enum Step {
         event: LoggedEvent,
         next_output: Sequence,
         outputs: Vec<u8>,
+        reply_kind: ReplyKind,
+        reply: Vec<u8>,
     },
     Query {
         last_offset: u64,
         request: Vec<u8>,
         answer: Vec<u8>,
     },
-    /// It calls nothing. Each step gets a restart before it, so this one takes the last event's state through a snapshot.
+    /// It calls only `hash`. Each step gets a restart before it, so this one takes the last event's state through a snapshot.
     End {
         last_offset: u64,
+        hash: Option<u64>,
     },
 }
 
@@ -53,7 +58,7 @@ impl Step {
     fn offset_before(&self) -> u64 {
         match self {
             Self::Event { event, .. } => event.stored().offset - 1,
-            Self::Query { last_offset, .. } | Self::End { last_offset } => *last_offset,
+            Self::Query { last_offset, .. } | Self::End { last_offset, .. } => *last_offset,
         }
     }
 
@@ -61,24 +66,29 @@ impl Step {
         match self {
             Self::Event { event, .. } => {
                 let event = event.stored();
-                format!("the event {} of '{}' at offset {}", quote(event.body), event.topic, event.offset)
+                describe_event(event.topic, event.body, event.offset)
             }
             Self::Query { request, .. } => format!("the query {}", quote(request)),
-            Self::End { .. } => "the end".to_owned(),
+            Self::End { .. } => "the last state".to_owned(),
         }
     }
 
     /// The error describes the difference from the first run.
     fn repeat<S: Service>(&self, adapter: &mut Adapter<S>) -> Result<(), String> {
         let compared = catch_panic(|| match self {
-            Self::Event { event, next_output, outputs } => {
-                compare_outputs(&adapter.apply_event(event.stored(), *next_output).bytes, outputs)
+            Self::Event { event, next_output, outputs, reply, .. } => {
+                compare_outputs(&adapter.apply_event(event.stored(), *next_output).bytes, outputs)?;
+                match &adapter.reply {
+                    found if found == reply => Ok(()),
+                    found => Err(format!("has the reply {}", contrast(found, reply))),
+                }
             }
             Self::Query { request, answer, .. } => match adapter.service.query(request) {
                 found if found == *answer => Ok(()),
                 found => Err(format!("returns {}", contrast(&found, answer))),
             },
-            Self::End { .. } => Ok(()),
+            Self::End { hash, .. } if adapter.service.hash() == *hash => Ok(()),
+            Self::End { .. } => Err("has another `hash`".to_owned()),
         });
         compared.map_err(|difference| format!("{} {difference}", self.describe()))
     }
@@ -147,12 +157,12 @@ impl Restarts {
     }
 }
 
-pub(super) struct Replay<'a, S> {
+pub(super) struct Repetition<'a, S> {
     pub create: &'a dyn Fn() -> Adapter<S>,
     pub steps: &'a [Step],
 }
 
-impl<S: Service> Replay<'_, S> {
+impl<S: Service> Repetition<'_, S> {
     /// The error is one line for the user.
     pub fn check(&self) -> Result<(), String> {
         let runs = REPEATED_STEPS.div_ceil(self.steps.len().max(1)).min(PLAIN_RUNS);
@@ -305,57 +315,6 @@ fn compare_outputs(found: &[u8], expected: &[u8]) -> Result<(), String> {
     }
     let pairs = checked_events(found).zip(checked_events(expected));
     let equal = pairs.take_while(|(found, expected)| found == expected).count();
-    let difference = match (checked_events(found).nth(equal), checked_events(expected).nth(equal)) {
-        (Some(found), Some(expected)) if found.topic == expected.topic => {
-            format!("{} in '{}'", contrast_fields(&found, &expected), found.topic)
-        }
-        (found, expected) => format!("{} instead of {}", describe_output(found), describe_output(expected)),
-    };
+    let difference = contrast_outputs(checked_events(found).nth(equal), checked_events(expected).nth(equal));
     Err(format!("has as output {} {difference}", equal + 1))
-}
-
-fn error_of<'a>(output: &EventView<'a>) -> Option<&'a [u8]> {
-    output.attributes.get(LETTER_ERROR_ATTRIBUTE).filter(|_| output.topic.ends_with(DEAD_LETTER_SUFFIX))
-}
-
-fn describe_output(output: Option<EventView<'_>>) -> String {
-    let Some(output) = output else { return "nothing".to_owned() };
-    match error_of(&output) {
-        Some(error) => format!("the error {}", quote(error)),
-        None => format!("{} in '{}'", quote(output.body), output.topic),
-    }
-}
-
-/// The first field in which two outputs differ.
-fn contrast_fields(found: &EventView<'_>, expected: &EventView<'_>) -> String {
-    let list_attributes = |output: &EventView<'_>| {
-        let pairs = output.attributes.iter().map(|(name, value)| [name.as_bytes(), b"=", value].concat());
-        pairs.collect::<Vec<_>>().join(&b' ')
-    };
-    if let Some((found, expected)) = error_of(found).zip(error_of(expected))
-        && found != expected
-    {
-        format!("the error {}", contrast(found, expected))
-    } else if found.body != expected.body {
-        format!("the body {}", contrast(found.body, expected.body))
-    } else if found.timestamp_unix_ns != expected.timestamp_unix_ns {
-        format!("the timestamp {} instead of {}", found.timestamp_unix_ns, expected.timestamp_unix_ns)
-    } else if found.priority != expected.priority {
-        format!("the priority {} instead of {}", found.priority, expected.priority)
-    } else {
-        format!("the attributes {}", contrast(&list_attributes(found), &list_attributes(expected)))
-    }
-}
-
-/// Shows long values from shortly before their first difference.
-fn contrast(found: &[u8], expected: &[u8]) -> String {
-    let equal = found.iter().zip(expected).take_while(|(found, expected)| found == expected).count();
-    let start = equal.saturating_sub(SHOWN_BYTES_MAX / 2);
-    let cut = if start > 0 { "…" } else { "" };
-    format!("{cut}{} instead of {cut}{}", quote(&found[start..]), quote(&expected[start..]))
-}
-
-fn quote(bytes: &[u8]) -> String {
-    let cut = if bytes.len() > SHOWN_BYTES_MAX { "…" } else { "" };
-    format!("'{}'{cut}", bytes[..bytes.len().min(SHOWN_BYTES_MAX)].escape_ascii())
 }
