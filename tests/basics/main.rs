@@ -3,6 +3,10 @@
 
 mod batches;
 mod bindings;
+// The tests of the examples run here, which saves linking other programs.
+#[allow(dead_code)]
+#[path = "../../tools/examples/book.rs"]
+mod book;
 #[path = "../certificates/mod.rs"]
 mod certificates;
 #[path = "../cluster/mod.rs"]
@@ -13,11 +17,11 @@ mod endings;
 #[path = "../files/mod.rs"]
 mod files;
 mod layers;
-// Its test runs here, which saves linking another program.
 #[allow(dead_code)]
 #[path = "../../tools/examples/ledger.rs"]
 mod ledger;
 mod losses;
+mod order_book;
 mod replays;
 mod retries;
 mod selections;

@@ -31,7 +31,7 @@ impl Service for Ledger {
             *balance += change;
             outputs.send(Event::new("balances", &format!("{account} {balance}")))?;
         }
-        Ok(())
+        Ok(outputs.reply(self.balances[from].to_string())?)
     }
 
     fn query(&self, account: &[u8]) -> Vec<u8> {
@@ -89,9 +89,9 @@ fn run() -> Result<(), Box<dyn Error>> {
 #[test]
 fn transfers_change_both_balances() {
     tercet::ServiceTest::run("ledger", Ledger::default, |ledger| {
-        let outputs = ledger.publish(Event::new("transfers", "alice bob 20"));
-        assert_eq!(outputs[0].body, b"alice -20");
-        assert_eq!(outputs[1].body, b"bob 20");
+        let reply = ledger.call(Event::new("transfers", "alice bob 20")).expect("a valid transfer");
+        assert_eq!(reply.body, b"-20");
+        assert_eq!(reply.outputs[1].body, b"bob 20");
 
         let outputs = ledger.publish(Event::new("transfers", "bob alice much"));
         assert_eq!(outputs[0].topic, "ledger.dead-letter");

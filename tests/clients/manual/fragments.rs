@@ -92,6 +92,12 @@ fn program_shares_the_state_of_its_service() -> Result<(), Box<dyn Error>> {
     ledger.query("alice", ack.offset)?; // includes this transfer
     ledger.query("alice", None)?; // includes everything that was acknowledged before this call
     assert_eq!(balances.read().expect("no panic")["transfers"], 1);
+
+    let mut caller = cluster.publisher("gw-1")?.into_caller("ledger")?;
+    let reply = caller.call(Event::new("transfers", "alice bob 20"))?;
+    assert_eq!(reply.offset, Some(2));
+    let mut ledger = ServiceTest::replay("ledger", Ledger::default, &cluster, ..)?;
+    assert_eq!(ledger.query(""), br#"{"transfers":2}"#);
     node.stop()?;
     Ok(())
 }

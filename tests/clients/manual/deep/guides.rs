@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use super::terminal::Terminal;
-use crate::cluster::{TestCluster, run, wait_for};
+use super::terminal::{Terminal, programs_dir};
+use crate::cluster::{TestCluster, run, unused_address, wait_for};
 use crate::files::{code_block, code_blocks, find_block, root};
 use crate::install::installed;
 use crate::needs::{Skip, require, skip};
@@ -171,6 +171,26 @@ fn services() {
     terminal.shell(&format!("tercet subscribe --servers {address} --topic balances --count 2"));
     terminal.run("tercet subscribe").expect_text("alice -20\nbob 20\n");
     terminal.assert_all_used_except(&[]);
+}
+
+#[test]
+fn order_book() {
+    let cluster = TestCluster::start(1);
+    let mut terminal = Terminal::open("docs/ORDER_BOOK.md", &cluster);
+    terminal.replace("target/debug/", format!("{}/", programs_dir().display()));
+    let address = unused_address();
+    let node = format!("[[nodes]]\nid = 1\nclient = '{address}'\npeer = '{}'\n", unused_address());
+    terminal.write("node.toml", &format!("cluster = 'book'\nnode_id = 1\ndata_dir = 'book'\n{node}"));
+    let _node = terminal
+        .start_shell(&terminal.adapt("target/debug/examples/book node node.toml"))
+        .wait_for_port(&address);
+    terminal.shell(&format!("TERCET_SERVERS={address}"));
+    terminal.shell("until tercet query book; do sleep 0.1; done");
+    terminal.run("book gateway").expect_shown_words();
+    terminal.run("tercet subscribe").expect_shown_words();
+    terminal.run("tercet backup");
+    terminal.run("book replay").expect_text("");
+    terminal.assert_all_used_except(&["cargo build", "tercet dev"]);
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn find_examples(page: &str) -> Vec<Example> {
     examples
 }
 
-fn programs_dir() -> &'static Path {
+pub fn programs_dir() -> &'static Path {
     Path::new(TERCET[0]).parent().expect("a directory")
 }
 
