@@ -312,7 +312,7 @@ impl LocalNode {
     pub fn start(&mut self) -> Result<(), Failure> {
         let mut command = match &self.program {
             Some(program) => program.to_command(&self.config),
-            None => node_command(Command::new(std::env::current_exe()?), &self.config, &[]),
+            None => node_command(Command::new(std::env::current_exe()?), &self.config, self.flags),
         };
         // The configuration file already contains these values, and flags of `dev` must win over the environment.
         for (name, _) in std::env::vars_os() {
@@ -326,7 +326,6 @@ impl LocalNode {
             Some(log) => Box::new(append_to(log)),
             None => Box::new(move |line| print_stderr(format_args!("node {id}: {line}"))),
         };
-        command.args(self.flags);
         let program = shown(command.get_program().as_encoded_bytes());
         self.process = NodeProcess::start(command, None, on_line).map_err(|error| {
             let advice = match error.kind() {
