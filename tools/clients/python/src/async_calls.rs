@@ -41,9 +41,9 @@ type Outcome = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
 /// The address of the object that makes a call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Caller(usize);
+pub struct Owner(usize);
 
-impl Caller {
+impl Owner {
     pub fn of<T>(object: &T) -> Self {
         Self(std::ptr::from_ref(object).addr())
     }
@@ -59,8 +59,8 @@ enum Stage {
 
 struct Job {
     id: u64,
-    caller: Caller,
-    /// The call has already sent its request, and is in the lane of its caller.
+    owner: Owner,
+    /// The call has already sent its request, and is in the lane of its owner.
     has_sent: bool,
     created: Instant,
     work: Work,
@@ -71,7 +71,7 @@ struct Job {
 struct Jobs {
     waiting: VecDeque<Job>,
     /// For each lane whose first job waits or runs: the later jobs.
-    lanes: HashMap<Caller, VecDeque<Job>>,
+    lanes: HashMap<Owner, VecDeque<Job>>,
     threads: usize,
     idle_threads: usize,
     long_waits: usize,
@@ -102,9 +102,9 @@ impl Shared {
     fn run_jobs(self: &Arc<Self>) {
         let mut next = None;
         while let Some(job) = next.or_else(|| self.wait_for_job()) {
-            let Job { id, caller, has_sent, .. } = job;
+            let Job { id, owner, has_sent, .. } = job;
             let outcome = self.run_job(job);
-            next = has_sent.then(|| self.continue_lane(caller)).flatten();
+            next = has_sent.then(|| self.continue_lane(owner)).flatten();
             let mut finished = lock(&self.finished);
             finished.push((id, outcome));
             let is_first = finished.len() == 1;
@@ -115,7 +115,7 @@ impl Shared {
         }
     }
 
-    fn run_job(self: &Arc<Self>, Job { caller, work, stage, .. }: Job) -> Outcome {
+    fn run_job(self: &Arc<Self>, Job { owner, work, stage, .. }: Job) -> Outcome {
         let failure = match std::mem::replace(&mut *lock(&stage), Stage::Running) {
             Stage::Ended(error) => Some(error),
             Stage::Waiting | Stage::Running => None,
@@ -141,7 +141,7 @@ impl Shared {
             lock(&self.jobs).long_waits -= 1;
         }
         if let Some(reason) = timeout.filter(|_| started.elapsed() >= LONG_WAIT) {
-            self.pass_on_timeout(caller, started + LONG_WAIT, &reason);
+            self.pass_on_timeout(owner, started + LONG_WAIT, &reason);
         }
         outcome
     }
@@ -155,19 +155,19 @@ impl Shared {
         }
     }
 
-    fn pass_on_timeout(&self, caller: Caller, created_before: Instant, reason: &Error) {
+    fn pass_on_timeout(&self, owner: Owner, created_before: Instant, reason: &Error) {
         let jobs = lock(&self.jobs);
-        let waiting = jobs.waiting.iter().chain(jobs.lanes.get(&caller).into_iter().flatten());
-        for job in waiting.filter(|job| job.caller == caller && job.created < created_before) {
+        let waiting = jobs.waiting.iter().chain(jobs.lanes.get(&owner).into_iter().flatten());
+        for job in waiting.filter(|job| job.owner == owner && job.created < created_before) {
             *lock(&job.stage) = Stage::Ended(reason.clone());
         }
     }
 
-    fn continue_lane(&self, caller: Caller) -> Option<Job> {
+    fn continue_lane(&self, owner: Owner) -> Option<Job> {
         let mut jobs = lock(&self.jobs);
-        let next = jobs.lanes.get_mut(&caller)?.pop_front();
+        let next = jobs.lanes.get_mut(&owner)?.pop_front();
         if next.is_none() {
-            jobs.lanes.remove(&caller);
+            jobs.lanes.remove(&owner);
         }
         next
     }
@@ -247,7 +247,7 @@ impl AsyncCalls {
     /// `has_sent`, it sends the request. The function gets the error with which it must end at once, if there is one.
     pub fn try_start<T, W>(
         &self,
-        caller: Caller,
+        owner: Owner,
         has_sent: bool,
         prepare: impl FnOnce() -> PyResult<Option<W>>,
     ) -> PyResult<Option<AsyncCall>>
@@ -256,7 +256,7 @@ impl AsyncCalls {
         W: FnOnce(Option<Error>) -> Result<T, Error> + Send + 'static,
     {
         let mut jobs = lock(&self.shared.jobs);
-        let joins_lane = has_sent && jobs.lanes.contains_key(&caller);
+        let joins_lane = has_sent && jobs.lanes.contains_key(&owner);
         if !joins_lane {
             self.shared.provide_thread(&mut jobs).map_err(failed)?;
         }
@@ -268,11 +268,11 @@ impl AsyncCalls {
         });
         let id = self.last_id.fetch_add(1, Ordering::Relaxed);
         let stage = Arc::new(Mutex::new(Stage::Waiting));
-        let job = Job { id, caller, has_sent, created: Instant::now(), work, stage: Arc::clone(&stage) };
+        let job = Job { id, owner, has_sent, created: Instant::now(), work, stage: Arc::clone(&stage) };
         if joins_lane {
-            jobs.lanes.entry(caller).or_default().push_back(job);
+            jobs.lanes.entry(owner).or_default().push_back(job);
         } else {
-            jobs.lanes.extend(has_sent.then(|| (caller, VecDeque::new())));
+            jobs.lanes.extend(has_sent.then(|| (owner, VecDeque::new())));
             jobs.waiting.push_back(job);
             drop(jobs);
             self.shared.has_job.notify_one();
@@ -282,14 +282,14 @@ impl AsyncCalls {
 
     pub fn start<T>(
         &self,
-        caller: Caller,
+        owner: Owner,
         work: impl FnOnce() -> Result<T, Error> + Send + 'static,
     ) -> PyResult<AsyncCall>
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
         let work = |failure: Option<Error>| failure.map_or_else(work, Err);
-        Ok(self.try_start(caller, false, || Ok(Some(work)))?.expect("the work is there"))
+        Ok(self.try_start(owner, false, || Ok(Some(work)))?.expect("the work is there"))
     }
 }
 

@@ -8,7 +8,7 @@ use client::SharedCaller;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyType};
 
-use crate::async_calls::{self, AsyncCall, AsyncCalls};
+use crate::async_calls::{AsyncCall, AsyncCalls, Owner};
 use crate::call::{Timeout, call, release};
 use crate::error::{bad_input, to_exception};
 use crate::event::{Data, Options};
@@ -129,7 +129,7 @@ impl Caller {
     ) -> PyResult<Option<AsyncCall>> {
         let caller = self.get()?;
         Options { attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
-            calls.try_start(async_calls::Caller::of(self), true, || {
+            calls.try_start(Owner::of(self), true, || {
                 let sequence = caller.try_start_call(event).map_err(to_exception)?;
                 let caller = caller.clone();
                 Ok(sequence
@@ -141,7 +141,7 @@ impl Caller {
     /// For `call_async`.
     fn _start_wait_for_space(&self, calls: &AsyncCalls) -> PyResult<AsyncCall> {
         let caller = self.get()?;
-        calls.start(async_calls::Caller::of(self), move || caller.wait_for_space())
+        calls.start(Owner::of(self), move || caller.wait_for_space())
     }
 
     /// Sends a call without waiting for its reply, and returns its sequence. `poll` returns the reply.

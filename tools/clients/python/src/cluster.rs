@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use tercet_common::{Pool, Services};
 
-use crate::async_calls::{AsyncCall, AsyncCalls, Caller};
+use crate::async_calls::{AsyncCall, AsyncCalls, Owner};
 use crate::call::{Timeout, call, check_signals};
 use crate::caller::Caller;
 use crate::consumer::Consumer;
@@ -300,7 +300,7 @@ impl Cluster {
     /// For `commit_async`.
     fn _start_commit(slf: Py<Self>, calls: &AsyncCalls, transaction: &Transaction) -> PyResult<AsyncCall> {
         let transaction = transaction.prepare_commit()?.clone();
-        calls.start(Caller::of(slf.get()), move || slf.get().commit_and_wait(&transaction))
+        calls.start(Owner::of(slf.get()), move || slf.get().commit_and_wait(&transaction))
     }
 
     /// Asks the service that runs in the nodes, and returns its answer.

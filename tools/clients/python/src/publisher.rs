@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use client::{SharedPublisher, Timing};
 use pyo3::prelude::*;
 
-use crate::async_calls::{AsyncCall, AsyncCalls, Caller};
+use crate::async_calls::{AsyncCall, AsyncCalls, Owner};
 use crate::call::{call, release};
 use crate::error::{bad_input, to_exception};
 use crate::event::{Ack, Data, Options};
@@ -81,7 +81,7 @@ impl Publisher {
     ) -> PyResult<Option<AsyncCall>> {
         let publisher = self.get()?;
         Options { attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
-            calls.try_start(Caller::of(self), true, || {
+            calls.try_start(Owner::of(self), true, || {
                 let sequence = publisher.try_start_publish(event).map_err(to_exception)?;
                 let publisher = publisher.clone();
                 Ok(sequence.map(|sequence| {
@@ -94,7 +94,7 @@ impl Publisher {
     /// For `publish_async`.
     fn _start_wait_for_space(&self, calls: &AsyncCalls) -> PyResult<AsyncCall> {
         let publisher = self.get()?;
-        calls.start(Caller::of(self), move || publisher.wait_for_space())
+        calls.start(Owner::of(self), move || publisher.wait_for_space())
     }
 
     /// Sends an event without waiting for its acknowledgement, and returns its sequence. Much faster than

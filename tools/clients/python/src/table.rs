@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple, PyType};
 use tercet_common::Pool;
 
-use crate::async_calls::{AsyncCall, AsyncCalls, Caller};
+use crate::async_calls::{AsyncCall, AsyncCalls, Owner};
 use crate::call::{call, release, to_seconds};
 use crate::error::{bad_input, class};
 use crate::event::Data;
@@ -153,8 +153,7 @@ impl Table {
         offset: Option<u64>,
     ) -> PyResult<AsyncCall> {
         let key = key.0.into_owned();
-        calls
-            .start(Caller::of(slf.get()), move || slf.get().with_client(|table| get_row(table, &key, offset)))
+        calls.start(Owner::of(slf.get()), move || slf.get().with_client(|table| get_row(table, &key, offset)))
     }
 
     /// Stores a row, and returns its offset when it is durable. For many rows, `Publisher.put` is faster.
@@ -197,7 +196,7 @@ impl Table {
         let put = Put::new(find_condition(&key.0, if_offset, if_absent, if_row)?, expire)?;
         let key = key.0.into_owned();
         let value = value.0.into_owned();
-        calls.start(Caller::of(slf.get()), move || {
+        calls.start(Owner::of(slf.get()), move || {
             slf.get().with_client(|table| put.write(table, &key, &value))
         })
     }
@@ -242,7 +241,7 @@ impl Table {
     ) -> PyResult<AsyncCall> {
         let condition = find_condition(&key.0, if_offset, false, if_row)?;
         let key = key.0.into_owned();
-        calls.start(Caller::of(slf.get()), move || {
+        calls.start(Owner::of(slf.get()), move || {
             slf.get().with_client(|table| delete_row(table, &key, condition))
         })
     }
