@@ -78,7 +78,7 @@ impl Publisher {
 }
 
 #[cfg(feature = "cli")]
-impl crate::Cluster {
+impl crate::client::cluster::Cluster {
     /// A caller with a random name. A bad name of the service opens no producer.
     pub(crate) fn anonymous_caller(&self, service: &str) -> Result<Caller, Error> {
         check_service_name(service)?;

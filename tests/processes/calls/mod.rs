@@ -255,7 +255,6 @@ fn command_prints_replies_and_errors() {
     for (words, code, line) in [
         ("desk sold-out --topic fail", 1, "the service has rejected the call at offset 3: sold-out"),
         ("desk 1048577 --topic bytes", 1, "the reply has 1048577 bytes, the limit is 1048576"),
-        ("book --topic orders", 1, "the cluster has no service 'book'"),
         ("a*b --topic orders", 2, "bad service name"),
         ("desk --topic a*b", 2, "bad --topic"),
         ("desk --topic orders --id=", 2, "bad id"),
@@ -263,11 +262,15 @@ fn command_prints_replies_and_errors() {
     ] {
         command(&cluster, &format!("call {words}")).expect_code(code).expect_line(line);
     }
+    // A node that has just started waits for the reports of other nodes first, so a warning can precede the error.
+    command(&cluster, "call book --topic orders")
+        .expect_code(1)
+        .expect_note("the cluster has no service 'book'");
     assert_eq!(command(&cluster, "query desk").text(), "1");
 
     let file = cluster.path("continue");
     let unanswered = command(&cluster, &format!("call desk {} --topic wait --timeout 3s", file.display()));
-    unanswered.expect_code(3).expect_line("the call may be applied or not; without --id");
+    unanswered.expect_code(3).expect_note("the call may be applied or not; without --id");
 }
 
 #[test]
@@ -275,7 +278,7 @@ fn calls_need_a_service_and_the_new_cluster_version() {
     let plain = TestCluster::start(1);
     command(&plain, "call desk --topic orders")
         .expect_code(1)
-        .expect_line("tercet: the cluster has no service 'desk'");
+        .expect_note("tercet: the cluster has no service 'desk'");
     let old = start_desk(1, |settings| settings.cluster_version_max = 9);
     let refused = connect(&old).publisher("gw").unwrap().into_caller("desk");
     assert!(matches!(refused, Err(Error::NeedsUpgrade { .. })), "{refused:?}");
@@ -295,7 +298,7 @@ fn calls_need_both_permissions() {
         settings.security.tls_cert = Some(authority.node(dir.path(), settings.node_id.0));
         settings.security.clients = Some(dir.path().join("clients.toml"));
     });
-    for (name, missing) in [("writer", "desk"), ("reader", "orders")] {
+    for (name, missing) in [("writer", "may not read 'desk'"), ("reader", "may not publish")] {
         act_as(name);
         let refused = command(&cluster, "call desk tea --topic orders").expect_code(1).expect_line(missing);
         assert!(!refused.stderr.contains("applied or not"), "{refused:?}");
