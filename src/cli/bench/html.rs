@@ -112,7 +112,7 @@ fn quantile_chart(report: &Report) -> String {
         lines.push(Line::new("max", "third", quantiles(&report.runs[0].latency.total)));
     } else {
         let run = report.headline();
-        lines.push(Line::new(&format!("to the {}", run.awaited), "first", quantiles(&run.latency.total)));
+        lines.push(Line::new(format!("to the {}", run.awaited), "first", quantiles(&run.latency.total)));
         let delivered = run.end_to_end.as_ref().map(|delivery| quantiles(&delivery.latency.total));
         lines.extend(delivered.map(|points| Line::new("to a subscriber", "second dashed", points)));
     }
