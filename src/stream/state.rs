@@ -195,17 +195,8 @@ impl Producers {
             for run in producer.runs.iter() {
                 out.put(&run.encode());
             }
-            if let Some(ConsumerState {
-                position,
-                attempts,
-                is_outage,
-                passing,
-                replay,
-                service,
-                proof,
-                ..
-            }) = producer.consumer
-            {
+            if let Some(consumer) = producer.consumer {
+                let ConsumerState { position, attempts, is_outage, passing, replay, service, .. } = consumer;
                 out.put(&ConsumerRow { position, attempts }.encode());
                 service.iter().for_each(|saved| out.put(&saved.encode()));
                 producer.binding.iter().for_each(|binding| binding.borrowed().encode(out));
@@ -214,7 +205,7 @@ impl Producers {
                 }
                 if self.table().log_state.has_sums {
                     out.put(&replay.encode());
-                    out.put(&ConsumerFlags { is_outage, proof: proof as u8 }.encode());
+                    out.put(&ConsumerFlags { is_outage, proof: consumer.proof as u8 }.encode());
                 }
             } else if self.table().log_state.has_sums {
                 let has_sums = producer.sums.is_some().into();

@@ -164,8 +164,16 @@ impl NodeProcesses {
             .chunks(2)
             .map(|pair| NodePorts { client: pair[0].port(), peer: pair[1].port() })
             .collect();
-        let plan =
-            Plan { name, dir: dir.to_owned(), ports, sources, quiet: true, certs: None, program: None, flags };
+        let plan = Plan {
+            name,
+            dir: dir.to_owned(),
+            ports,
+            sources,
+            quiet: true,
+            certs: None,
+            program: None,
+            flags,
+        };
         let mut cluster = Self::start_on(&plan, cores)?;
         cluster.wait_ready(|| Ok(()))?;
         wait_leader(&Cluster::at(&cluster.addresses())?, START_TIMEOUT)?;

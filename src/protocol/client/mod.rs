@@ -523,6 +523,15 @@ impl<'a> ClientMessage<'a> {
         self.wire_code()
     }
 
+    const fn requirements_of_read(kind: ReadKind, table: &'a str) -> (&'static [Purpose], Permission<'a>) {
+        match kind {
+            // The reply leaves out tables that the client may not read.
+            ReadKind::Tables | ReadKind::Timers => (&[Purpose::Control], Permission::None),
+            ReadKind::Owners => (&[Purpose::Control, Purpose::Publisher], Permission::None),
+            _ => (&[Purpose::Control], Permission::ReadTable(table)),
+        }
+    }
+
     /// Who may send this message: the purposes of the connections, and the permission of the client.
     pub const fn requirements(&self) -> (&'static [Purpose], Permission<'a>) {
         use Purpose::{Control, Publisher, Subscriber};
@@ -559,21 +568,12 @@ impl<'a> ClientMessage<'a> {
                 (&[Control], Permission::UseConsumer(name))
             }
             Self::Call { service, publish } => (&[Publisher], Permission::Call(service, *publish)),
-            // The leader limits how often it compares, so each client that sees the status may ask for that.
-            Self::CompareStates {
-                request: CompareRequest { stored_index: LogIndex::ZERO, trusted: None, .. },
-                ..
-            } => (&[Control], Permission::None),
+            Self::CompareStates { request, .. } if !request.stores() => (&[Control], Permission::None),
             Self::PublishIf { publish, .. } => (&[Publisher], Permission::PublishIf(*publish)),
             Self::PublishTogether { conditions, publish } => {
                 (&[Publisher], Permission::PublishTogether(*publish, *conditions))
             }
-            Self::ReadTable { read, .. } => match read.kind {
-                // The reply leaves out tables that the client may not read.
-                ReadKind::Tables | ReadKind::Timers => (&[Control], Permission::None),
-                ReadKind::Owners => (&[Control, Publisher], Permission::None),
-                _ => (&[Control], Permission::ReadTable(read.table)),
-            },
+            Self::ReadTable { read, .. } => Self::requirements_of_read(read.kind, read.table),
             Self::Work(work) => (&[Publisher], Permission::UseConsumer(work.name)),
             Self::Advance(advance) => (&[Publisher], Permission::PublishOutputs(advance.outputs())),
             // The batcher leaves out the consumers that the client may not use.

@@ -97,6 +97,13 @@ pub struct CompareRequest {
     pub trusted: Option<NodeId>,
 }
 
+impl CompareRequest {
+    /// Only an administrator may ask for a snapshot. The leader limits how often it compares, so each client may ask for that.
+    pub const fn stores(&self) -> bool {
+        self.stored_index.0 > 0 || self.trusted.is_some()
+    }
+}
+
 wire_struct!(CompareRequest { offset, stored_index, trusted });
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -232,7 +232,7 @@ impl Services {
             return Err(NotCompared::Failed("the cluster has no service".to_owned()));
         }
         let end_ns = view.cx.now_ns + REQUEST_NS;
-        if wanted.stored_index == LogIndex::ZERO && wanted.trusted.is_none() {
+        if !wanted.stores() {
             let is_current = |result: &&RoundResult| {
                 let is_last = self.votes.round.as_ref().is_some_and(|round| round.index == result.index);
                 result.offset >= wanted.offset && is_last && !self.has_new_service(view)

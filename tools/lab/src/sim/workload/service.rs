@@ -175,7 +175,11 @@ impl Service for Counter {
         outputs.reply(format!("{}{:x}", reply_prefix(event.offset, event.sequence), self.hash))?;
         let count = if is_consumer(event.producer) { 0 } else { [0, 0, 0, 0, 0, 1, 1, 3][draw as usize % 8] };
         // These outputs need two entries, so an election can come between them.
-        let count = if draw % 256 == 7 && event.attributes().any(|(name, _)| name == REPLY_ATTRIBUTE) { 1100 } else { count };
+        let count = if draw % 256 == 7 && event.attributes().any(|(name, _)| name == REPLY_ATTRIBUTE) {
+            1100
+        } else {
+            count
+        };
         for number in 0..count {
             let first = if self.kind == ServiceKind::HashMap { self.first_in_hash_map(self.key) } else { 0 };
             outputs.send(Event::new("balances", &format!("{number} {first} {:x}", self.hash)))?;
