@@ -26,6 +26,7 @@ pub struct Worker {
     value: Vec<u8>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each event")]
 enum Attempt {
     Event(Outputs),
     /// A batch, and its events as C sees them.
