@@ -1,5 +1,8 @@
 """Compares the latency of Tercet, Aeron Cluster and a bare TCP echo, in alternating runs. Prints Markdown tables.
 
+Aeron's client waits for the reply of a service. So each ratio to Aeron uses a row of Tercet that waits for a reply too.
+Tercet's other rows wait for the acknowledgement.
+
 The programs for Aeron's side are in perf/aeron. They need JDK 17 or newer, and your own copy of Aeron 1.52.
 """
 
@@ -25,7 +28,7 @@ from typing import Literal
 
 from common import ROOT, TERCET, Result, require
 from pages import FALLS_BEHIND, RATE_SHARE_MIN, describe_origin, describe_runs, head, row, spread
-from summary import record_series
+from summary import REPLY, record_series
 
 EVENT_BYTES = 512
 WARMUP_SECONDS = 0.5
@@ -37,10 +40,15 @@ STOP_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 PORTS_PER_MEMBER = 5  # As in Node.java.
 ECHO, AERON, SPIN, PARK = "a bare TCP echo", "Aeron Cluster", "Tercet, `spin`", "Tercet, `park`"
 AERON_IPC, SHARED_MEMORY = "Aeron Cluster over IPC", "Tercet, shared memory"
-# The ratios below a table: each system by which Tercet is divided, and its name in that row.
+SPIN_REPLY, PARK_REPLY, SHARED_MEMORY_REPLY = (f"{system}{REPLY}" for system in (SPIN, PARK, SHARED_MEMORY))
+# The ratios below a table: the two systems, and the name of the second in that row.
 # Shared memory has no ratio to Aeron over UDP, which would compare the transports instead of the systems.
-SOCKET_RATIOS = {AERON: "Aeron", ECHO: "a TCP echo"}
-SHARED_MEMORY_RATIOS = {AERON_IPC: "Aeron over IPC", SPIN: "Tercet over TCP", ECHO: "a TCP echo"}
+SOCKET_RATIOS = [(SPIN_REPLY, AERON, "Aeron"), (SPIN, ECHO, "a TCP echo")]
+SHARED_MEMORY_RATIOS = [
+    (SHARED_MEMORY_REPLY, AERON_IPC, "Aeron over IPC"),
+    (SHARED_MEMORY, SPIN, "Tercet over TCP"),
+    (SHARED_MEMORY, ECHO, "a TCP echo"),
+]
 # A p50 below this value is printed with one decimal.
 DECIMAL_BELOW_US = 20
 # The title, Tercet's durability, and Aeron's file sync level.
@@ -299,10 +307,14 @@ class Comparison:
                 ECHO: partial(self.measure, yardstick, cores=self.cores),
                 AERON: aeron.measure,
                 SPIN: partial(self.measure, bench, cores=self.cores, TERCET_THREADS_IDLE="spin"),
+                SPIN_REPLY: partial(self.measure, [*bench, "--call"], cores=self.cores, TERCET_THREADS_IDLE="spin"),
                 PARK: partial(self.measure, bench, cores=self.cores, TERCET_THREADS_IDLE="park"),
                 AERON_IPC: aeron_ipc.measure,
                 SHARED_MEMORY: partial(
                     self.measure, [*bench, "--shared-memory"], cores=self.cores, TERCET_THREADS_IDLE="spin"
+                ),
+                SHARED_MEMORY_REPLY: partial(
+                    self.measure, [*bench, "--shared-memory", "--call"], cores=self.cores, TERCET_THREADS_IDLE="spin"
                 ),
             }
             return self.alternate(
@@ -320,9 +332,10 @@ class Comparison:
                 aeron.pin(self.load_core, self.load_core)
                 bench = ["tercet", "bench", "--json", "--nodes", "3", "--durability", durability]
                 turns[AERON, title] = partial(aeron.measure, THREE_NODE_CASE)
-                turns[PARK, title] = partial(
-                    self.measure, bench, THREE_NODE_CASE, [self.load_core], TERCET_THREADS_IDLE="park"
-                )
+                for system, command in (PARK, bench), (PARK_REPLY, [*bench, "--call"]):
+                    turns[system, title] = partial(
+                        self.measure, command, THREE_NODE_CASE, [self.load_core], TERCET_THREADS_IDLE="park"
+                    )
             return self.alternate("three nodes", turns)
 
     def report(self, series: str, tables: Sequence[str]) -> None:
@@ -443,13 +456,13 @@ def format_ratio(own: Sequence[Run], other: Sequence[Run]) -> str:
 
 
 def format_table(
-    title: str, columns: Sequence[str], runs: Runs, systems: Sequence[str], own: str, others: dict[str, str]
+    title: str, columns: Sequence[str], runs: Runs, systems: Sequence[str], ratios: Sequence[tuple[str, str, str]]
 ) -> Iterator[str]:
-    """Yields a row for each system, then the ratios of `own` to each of `others`."""
+    """Yields a row for each system, and then for each ratio."""
     yield head(f"{title}: p50 / p99 in µs", *columns)
     for system in systems:
         yield row(system, *(format_latency(runs[system, column]) for column in columns))
-    for other, name in others.items():
+    for own, other, name in ratios:
         yield row(f"{own} ÷ {name}", *(format_ratio(runs[own, column], runs[other, column]) for column in columns))
     yield ""
 
@@ -500,14 +513,16 @@ def compare_with_aeron() -> None:
         if args.nodes != 3:
             columns = [case.title for case in ONE_NODE_CASES]
             runs = comparison.measure_one_node()
-            tables = list(format_table("one node", columns, runs, [ECHO, AERON, SPIN, PARK], SPIN, SOCKET_RATIOS))
+            systems = [ECHO, AERON, SPIN_REPLY, SPIN, PARK]
+            tables = list(format_table("one node", columns, runs, systems, SOCKET_RATIOS))
             title = "one node, shared memory"
-            systems = [AERON_IPC, SHARED_MEMORY]
-            tables += format_table(title, columns, runs, systems, SHARED_MEMORY, SHARED_MEMORY_RATIOS)
+            systems = [AERON_IPC, SHARED_MEMORY_REPLY, SHARED_MEMORY]
+            tables += format_table(title, columns, runs, systems, SHARED_MEMORY_RATIOS)
             comparison.report("aeron-one-node", tables)
         if args.nodes != 1:
             columns = [title for title, *_ in FLUSHES]
             title = f"three nodes on one core, {THREE_NODE_CASE.title}"
             runs = comparison.measure_three_nodes()
-            tables = list(format_table(title, columns, runs, [AERON, PARK], PARK, {AERON: "Aeron"}))
+            systems = [AERON, PARK_REPLY, PARK]
+            tables = list(format_table(title, columns, runs, systems, [(PARK_REPLY, AERON, "Aeron")]))
             comparison.report("aeron-three-nodes", tables)

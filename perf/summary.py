@@ -5,11 +5,14 @@ measuring.
 """
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from chart import Latency, draw
 from pages import CHART, MEASUREMENTS, MISSED, README, RESULTS_PAGE, Series, head, row, write_section
+
+# The end of the title of a row in which Tercet waits for the reply of a service.
+REPLY = ", to the reply"
 
 
 @dataclass(frozen=True)
@@ -35,12 +38,18 @@ def convert_to_ms(cell: str) -> str:
     return re.sub(r"^([\d.]+) / ([\d.]+)", convert, cell.replace(",", ""))
 
 
+def describe_waits(series: Series, title: str, column: str, convert: Callable[[str], str]) -> str:
+    """Tercet's times to a reply and to an acknowledgement, as far as the series has them."""
+    rows = [(title + REPLY, "reply"), (title, "acknowledgement")]
+    return "; ".join(f"{convert(series.cell(name, column))} to the {end}" for name, end in rows if name in series.rows)
+
+
 def list_three_node_latencies() -> Iterator[Headline]:
     cores = "3 nodes and the client share 1 core"
     series = Series("aeron-three-nodes")
-    own = convert_to_ms(series.cell("Tercet, `park`", "with a flush"))
+    own = describe_waits(series, "Tercet, `park`", "with a flush", convert_to_ms)
     aeron = convert_to_ms(series.cell("Aeron Cluster", "with a flush"))
-    yield Headline("1,000 events/s, with a flush", cores, own, f"Aeron Cluster: {aeron}", series)
+    yield Headline("1,000 events/s, with a flush", cores, own, f"Aeron Cluster: {aeron} to the reply", series)
     series = Series("all-features")
     for title, suffix in ("plain events", ""), ("all features", " and all features"):
         own = f"{series.cell(title, 'p50, ms')} / {series.cell(title, 'p99, ms')} ms"
@@ -56,9 +65,11 @@ def list_one_node_latencies() -> Iterator[Headline]:
         ("", "Tercet, `spin`", "Aeron Cluster"),
         (", through shared memory", "Tercet, shared memory", "Aeron Cluster over IPC"),
     ]:
-        own = add_unit(series.cell(own_title, "one in flight"), "µs")
+        own = describe_waits(series, own_title, "one in flight", lambda cell: add_unit(cell, "µs"))
         aeron = add_unit(series.cell(aeron_title, "one in flight"), "µs")
-        yield Headline(f"one event in flight, no flush{suffix}", cores, own, f"Aeron Cluster: {aeron}", series)
+        yield Headline(
+            f"one event in flight, no flush{suffix}", cores, own, f"Aeron Cluster: {aeron} to the reply", series
+        )
 
 
 def read_maximum() -> Headline:
