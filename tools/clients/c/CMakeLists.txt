@@ -14,7 +14,7 @@ include(CMakePackageConfigHelpers)
 
 find_program(CARGO cargo HINTS "$ENV{CARGO_HOME}/bin" "$ENV{HOME}/.cargo/bin")
 if(NOT CARGO)
-  message(FATAL_ERROR "Tercet needs Rust 1.93 or newer: https://rustup.rs")
+  message(FATAL_ERROR "Tercet needs Rust 1.100 or newer: https://rustup.rs")
 endif()
 # Older versions of other linkers lack an option for the static library.
 find_program(TERCET_LD NAMES ${_CMAKE_TOOLCHAIN_PREFIX}ld.bfd ld REQUIRED)
