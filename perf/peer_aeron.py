@@ -3,7 +3,7 @@
 Aeron's client waits for the reply of a service. So each ratio to Aeron uses a row of Tercet that waits for a reply too.
 Tercet's other rows wait for the acknowledgement.
 
-The programs for Aeron's side are in perf/aeron. They need JDK 17 or newer, and your own copy of Aeron 1.52.
+The programs for Aeron's side are in perf/aeron. They need JDK 17 or newer, and your own copy of Aeron 1.54.
 """
 
 import argparse
