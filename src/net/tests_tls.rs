@@ -146,10 +146,10 @@ fn bytes_arrive_in_order_while_keys_are_renewed() {
         for until in [ReadUntil::ShortRead, ReadUntil::WouldBlock] {
             let outcome = inbox.read_from(&mut server, 300_000, until).unwrap();
             assert!(!outcome.closed && started.elapsed() < 3 * LIMIT);
-            let numbers = inbox.unread().chunks_exact(4);
+            let (numbers, _) = inbox.unread().as_chunks::<4>();
             let count = numbers.len();
             for number in numbers {
-                assert_eq!(number, received.to_le_bytes());
+                assert_eq!(*number, received.to_le_bytes());
                 received += 1;
             }
             inbox.consume(count * 4);

@@ -505,7 +505,9 @@ impl TestCluster {
     /// Writes only the settings of the nodes. Their data directories are `node-1`, `node-2` and so on, in `dir`.
     pub fn in_dir(dir: tempfile::TempDir, nodes: u16, change: impl Fn(&mut Settings)) -> Self {
         let addresses: Vec<NodeAddresses> = free_addresses(2 * usize::from(nodes))
-            .chunks_exact(2)
+            .as_chunks::<2>()
+            .0
+            .iter()
             .zip(1..)
             .map(|(pair, id)| NodeAddresses { id: NodeId(id), client: pair[0].into(), peer: pair[1].into() })
             .collect();

@@ -18,7 +18,7 @@ impl ConnectionGauge {
     /// Counts a new connection if fewer than `limit` are open.
     pub fn try_enter(&self, limit: usize) -> bool {
         self.open
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| (open < limit).then_some(open + 1))
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |open| (open < limit).then_some(open + 1))
             .is_ok()
     }
 

@@ -74,7 +74,7 @@ impl<'a> Session<'a> {
         let mut all = Vec::new();
         let Ok(()) = self.publishing.respond(|_, batches| {
             all.extend(batches.iter().map(|batch| batch.value.clone()));
-            Ok::<_, std::convert::Infallible>(())
+            Ok::<_, !>(())
         });
         all
     }

@@ -584,10 +584,10 @@ impl Cluster {
         let from = node.seen_commit.get() as usize;
         node.seen_commit = commit;
         let fresh = self.committed.len();
-        for index in from..commit.get() as usize {
+        for (index, entry) in (from..).zip(&node.log[from..commit.get() as usize]) {
             match self.committed.get(index) {
-                Some(known) => assert_eq!(*known, node.log[index], "state machine safety at {}", index + 1),
-                None => self.committed.push(node.log[index]),
+                Some(known) => assert_eq!(known, entry, "state machine safety at {}", index + 1),
+                None => self.committed.push(*entry),
             }
         }
         if !self.faults.damage {

@@ -112,7 +112,7 @@ fn print_once(cluster: &Cluster, interval: Duration) -> Outcome {
     history.add(Sample::take(cluster)?);
     std::thread::sleep(interval);
     history.add(Sample::take(cluster)?);
-    output::print_stdout(format_args!("{}\n", draw_text(&history, PRINTED_WIDTH, PRINTED_HEIGHT)?))?;
+    output::print_stdout(format_args!("{}\n", draw_text(&history, PRINTED_WIDTH, PRINTED_HEIGHT)))?;
     match history.last.filter(|sample| sample.answers().next().is_none()) {
         Some(sample) => Err(no_answer(&sample.rows)),
         None => Ok(ExitCode::SUCCESS),
@@ -120,15 +120,14 @@ fn print_once(cluster: &Cluster, interval: Duration) -> Outcome {
 }
 
 /// A frame of this width and height, as text.
-fn draw_text(history: &History, width: u16, height: u16) -> Result<String, Failure> {
-    let mut terminal = Terminal::new(TestBackend::new(width, height))
-        .map_err(|error| Failure::new(crate::cli::terminal::exit::FAILED, error))?;
-    let drawn = terminal.draw(|frame| draw::draw(frame, history));
-    let buffer = drawn.map_err(|error| Failure::new(crate::cli::terminal::exit::FAILED, error))?.buffer;
+fn draw_text(history: &History, width: u16, height: u16) -> String {
+    let Ok(mut terminal) = Terminal::new(TestBackend::new(width, height));
+    let Ok(drawn) = terminal.draw(|frame| draw::draw(frame, history));
+    let buffer = drawn.buffer;
     let cells: Vec<&str> = buffer.content.iter().map(ratatui::buffer::Cell::symbol).collect();
     let lines: Vec<String> =
         cells.chunks(usize::from(width)).map(|line| line.concat().trim_end().to_owned()).collect();
-    Ok(lines.join("\n").trim_end().to_owned())
+    lines.join("\n").trim_end().to_owned()
 }
 
 #[cfg(test)]
@@ -145,7 +144,7 @@ mod tests {
         drop(listener);
         let mut history = History::default();
         history.add(Sample::take(&Cluster::at(&[address]).unwrap()).unwrap());
-        let text = draw_text(&history, 80, 24).unwrap();
+        let text = draw_text(&history, 80, 24);
         let words: Vec<&str> = text.split_whitespace().collect();
         let problem = history.problems[0].to_string();
         assert!(problem.len() > 80 && words.join(" ").contains(&problem), "'{problem}' is not in:\n{text}");

@@ -145,7 +145,7 @@ pub fn serve(
 }
 
 impl Connection<'_> {
-    fn run(&mut self) -> Result<std::convert::Infallible, End> {
+    fn run(&mut self) -> Result<!, End> {
         let opened = Instant::now();
         let mut inbox = Inbox::default();
         let mut last_request = opened;

@@ -136,7 +136,7 @@ impl Server {
     }
 
     fn accept_all(self: &Arc<Self>, listener: &TcpListener, connections_max: usize) {
-        for number in 0.. {
+        for number in 0..=u64::MAX {
             let started = listener.accept().and_then(|(stream, client)| {
                 if self.connections.load(Ordering::Relaxed) >= connections_max {
                     warn(format_args!(

@@ -30,7 +30,7 @@ pub fn unless_ending<T>(run: impl FnOnce() -> T) -> Option<T> {
     RUNNING.fetch_add(1, Ordering::Relaxed);
     let result = run();
     // A fork has reset the count, if it came meanwhile.
-    let _ = RUNNING.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1));
+    let _ = RUNNING.try_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1));
     Some(result)
 }
 

@@ -160,7 +160,7 @@ impl Cluster {
     pub fn start(plan: &Plan, interrupt: &Interrupt) -> LabResult<Self> {
         let addresses = free_addresses(2 * usize::from(plan.nodes))?;
         let direct: Vec<(u16, SocketAddr, SocketAddr)> =
-            addresses.chunks_exact(2).zip(1..).map(|(pair, id)| (id, pair[0], pair[1])).collect();
+            addresses.as_chunks::<2>().0.iter().zip(1..).map(|(pair, id)| (id, pair[0], pair[1])).collect();
         Self::start_at(plan, &direct, |_| Vec::new(), interrupt)
     }
 

@@ -302,8 +302,7 @@ impl World {
     fn silence_host(&mut self, id: u64, host: Host) {
         let Some(pair) = self.pairs.get_mut(&id) else { return };
         let mut others = Vec::new();
-        for side in 0..2 {
-            let half = &mut pair.halves[side];
+        for (side, half) in pair.halves.iter_mut().enumerate() {
             half.drops_writes = true;
             if half.host == host {
                 half.closed = true;

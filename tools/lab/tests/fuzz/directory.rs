@@ -138,7 +138,7 @@ pub fn directory(bytes: &[u8]) {
     let base = base();
     let disk = base.disk.snapshot(7);
     let with_checksums = first & 1 == 1;
-    for edit in edits.chunks_exact(8).take(16) {
+    for edit in edits.as_chunks::<8>().0.iter().take(16) {
         apply(&disk, edit, with_checksums);
     }
     if with_checksums {

@@ -23,7 +23,7 @@ pub fn run(bytes: &[u8]) {
     let mut read = 0;
     let mut written = 0;
     let mut freed = 0;
-    for step in bytes.chunks_exact(STEP_BYTES) {
+    for step in bytes.as_chunks::<STEP_BYTES>().0 {
         let number = u64::from_le_bytes(step[1..].try_into().unwrap());
         match usize::from(step[0] % 11) {
             place @ 0..8 => numbers.as_flattened()[place].0.store(number, Ordering::Relaxed),

@@ -252,7 +252,7 @@ pub fn hard_state(bytes: &[u8]) {
 
 fn check_hard_state_values(bytes: &[u8]) {
     let unconfirmed = EntryId::new(Term(counter(bytes, 40)), LogIndex(counter(bytes, 48)));
-    let pins = bytes.get(80..).unwrap_or_default().chunks_exact(40).take(NODES_MAX);
+    let pins = bytes.get(80..).unwrap_or_default().as_chunks::<40>().0.iter().take(NODES_MAX);
     let pins = pins.map(|pin| {
         let node = NodeId((read_u64(pin, 0) as u16).max(1));
         let incarnation = Incarnation(u128::from(read_u64(pin, 8)) << 64 | u128::from(read_u64(pin, 16)));

@@ -64,7 +64,7 @@ const GAUGE: Checked = Checked {
     text: include_str!("../../../../src/agent/rings/gauge.rs"),
     models: &[small::ALL],
     unneeded: &[
-        ("fetch_update", "a count; only its atomicity matters"),
+        ("try_update", "a count; only its atomicity matters"),
         ("fetch_sub", "a count; only its atomicity matters"),
         ("load(", ALONE),
     ],
@@ -224,7 +224,7 @@ fn reordered_pairs_fail() {
 
 #[test]
 fn split_count_fails() {
-    GAUGE.must_fail(Mutation::Split, ".fetch_update(");
+    GAUGE.must_fail(Mutation::Split, ".try_update(");
     GAUGE.must_fail(Mutation::Split, "open.fetch_sub(");
 }
 

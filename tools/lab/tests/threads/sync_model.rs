@@ -141,7 +141,7 @@ macro_rules! atomic {
             }
 
             #[track_caller]
-            pub fn fetch_update(
+            pub fn try_update(
                 &self,
                 set: Ordering,
                 fetch: Ordering,
@@ -152,7 +152,7 @@ macro_rules! atomic {
                     let before = self.0.load(fetch);
                     change(before).map(|after| self.0.store(after, set)).map(|()| before).ok_or(before)
                 } else {
-                    self.0.fetch_update(order_with(mutation, set), order_with(mutation, fetch), change)
+                    self.0.try_update(order_with(mutation, set), order_with(mutation, fetch), change)
                 };
                 run_delayed_store();
                 outcome

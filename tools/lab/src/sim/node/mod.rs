@@ -145,7 +145,7 @@ fn format_disk(id: NodeId, shape: &Shape, prng: &mut Prng, joins: bool) -> (SimD
     let disk = SimDisk::new(prng.next_u64());
     let incarnation = Incarnation(u128::from(prng.next_u64() | 1));
     let identity = Identity { cluster_id: shape.cluster_id, node_id: id, incarnation };
-    let first = Some(shape.first_entry()).filter(|_| !joins);
+    let first = (!joins).then(|| shape.first_entry());
     log::format(&disk, Path::new(DATA_DIR), identity, first.as_ref(), &shape.log_options())
         .expect("formatting a disk without faults failed");
     (disk, incarnation)
