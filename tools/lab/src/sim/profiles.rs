@@ -369,6 +369,8 @@ const CLIENTS: &[Profile] = &[
         faults: &[fault::KILL, fault::TRANSFER, fault::POWER_LOSS_ALL],
         adjust: |plan| {
             plan.library = super::program::Kind::Caller;
+            // Some calls have outputs that fill a whole entry.
+            plan.shape.segment_bytes = plan.shape.segment_bytes.max(512 << 10);
             plan.shape.batcher.service.growth_bytes_min = 16 << 10;
         },
         reaches: &[rare::LIBRARY_ACKNOWLEDGED, "service_state_loaded"],

@@ -110,7 +110,18 @@ fn previous_release_knows_each_message() {
     // `ids` and `binding` only answer the new requests.
     assert_eq!(
         Vec::from_iter(unknown.iter().map(|(_, name)| *name)),
-        ["change_ids", "list_ids", "get_binding", "ids", "binding"]
+        [
+            "state_vote",
+            "change_ids",
+            "list_ids",
+            "get_binding",
+            "call",
+            "compare_states",
+            "ids",
+            "binding",
+            "replies",
+            "states_compared"
+        ]
     );
     let new =
         ["change_ids (rule)", "list_ids", "get_binding", "open_consumer (rewind)", "open_consumer (rebind)"];
