@@ -14,6 +14,8 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use findshlibs::{IterationControl, SharedLibrary, TargetSharedLibrary};
+
 use super::monitor::Monitor;
 use super::notify::ServiceManager;
 use super::{NodeFailure, RunningNode, StartReport, UnconfirmedTail, format};
@@ -234,10 +236,21 @@ impl NodeBuilder {
     }
 }
 
+/// The first digits of the id that the linker has given to this program. Empty if it has none.
+fn read_build_id() -> String {
+    let mut digits = String::new();
+    // The program comes before its libraries.
+    TargetSharedLibrary::each(|program| {
+        digits.extend(
+            program.id().iter().flat_map(|id| id.as_bytes().iter().take(6)).map(|byte| format!("{byte:02x}")),
+        );
+        IterationControl::Break
+    });
+    digits
+}
+
 fn add_version(plan: ServicePlan, version: Option<String>) -> Result<ServicePlan, String> {
-    let of_build =
-        || buildid::build_id().unwrap_or_default().iter().take(6).map(|byte| format!("{byte:02x}")).collect();
-    let version = version.unwrap_or_else(of_build);
+    let version = version.unwrap_or_else(read_build_id);
     if version.len() > 64 || version.contains(char::is_control) {
         return Err("the service's version must have at most 64 bytes, and no control characters".to_owned());
     }

@@ -25,8 +25,7 @@ pub fn build(command: &mut Command) -> String {
 
 /// Where cargo has put this test. Most dependencies are compiled there already.
 pub fn cargo_dir() -> PathBuf {
-    let program = std::env::current_exe().expect("a path");
-    program.ancestors().nth(3).expect("the directory of cargo").to_owned()
+    Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the directory of cargo").to_owned()
 }
 
 /// What CMake needs to use cargo like this test.

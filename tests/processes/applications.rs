@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{File, read_to_string};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -96,8 +96,7 @@ impl Drop for Program {
 
 /// The directory with the programs of this build.
 pub fn target() -> PathBuf {
-    let test = std::env::current_exe().expect("a path");
-    test.ancestors().nth(2).expect("a directory").to_owned()
+    Path::new(env!("CARGO_BIN_EXE_tercet")).parent().expect("a directory").to_owned()
 }
 
 /// `cargo test` has built the examples already, but `cargo test --test processes` hasn't.

@@ -136,7 +136,7 @@ settings! {
                 ("spin", IdleStrategy::Spin),
             ]),
             "idle threads sleep (\"park\") or spin (\"spin\"); with \"backoff\" they spin, then sleep";
-        "service" service: Option<ServicePlace> = None, Optional(CoreOrNode), example "node",
+        "service" service: Option<ServicePlace> = None, Optional(CoreOrNode), example 3,
             "a core on which the service idles like that, or \"node\": the spinning node's thread runs it; default: its thread sleeps";
     }
 

@@ -343,7 +343,8 @@ fn serve(node: u16, shared: &Arc<Mutex<State>>, mut stream: TcpStream) {
     let mut buffer = vec![0; 64 << 10];
     loop {
         while let Some((frame, consumed)) = split_frame(&bytes).expect("a client sends complete frames") {
-            let message = ClientMessage::decode(frame).expect("a client sends valid messages");
+            let protocol = shared.lock().unwrap().protocol;
+            let message = protocol.decode_request(frame).expect("a client sends valid messages");
             if let ClientMessage::Work(Work { request_id, can_wait: true, .. }) = message {
                 assign_later(node, shared, &stream, request_id);
             }

@@ -584,7 +584,7 @@ impl Reading {
             }
             Source::Consumers(value) => self.consumers.iter().try_for_each(|consumer| {
                 let Some(value) = value(consumer) else { return Ok(()) };
-                one(&mut out.encode_family(&[("consumer", escape(&consumer.name))])?, value)
+                one(&mut out.encode_family(&[("consumer", consumer.name.as_str())])?, value)
             }),
             Source::Histogram(name) => encode_times(&mut out, self.times(name, None)),
             Source::Histograms(label, values) => values.iter().try_for_each(|Series { value, name }| {
@@ -609,17 +609,11 @@ impl Collector for Reading {
     }
 }
 
-/// The library writes the values of labels as they are.
-fn escape(value: &str) -> String {
-    value.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n")
-}
-
 fn encode_times(out: &mut MetricEncoder<'_>, times: &[BucketCount]) -> fmt::Result {
     let bound_ns = |bucket: usize| BUCKET_NS_MIN << bucket;
     let mut buckets: Vec<(f64, u64)> =
         (0..BUCKETS).map(|bucket| (bound_ns(bucket) as f64 / 1e9, 0)).collect();
-    // This is the bucket `+Inf`, for all longer times.
-    buckets.push((f64::MAX, 0));
+    buckets.push((f64::INFINITY, 0));
     for BucketCount { ns, count } in times {
         let bucket = (0..BUCKETS).find(|bucket| *ns <= bound_ns(*bucket)).unwrap_or(BUCKETS);
         let (_, bucket_count) = &mut buckets[bucket];
