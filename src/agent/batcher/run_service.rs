@@ -45,6 +45,11 @@ impl<C: Clock> Batcher<C> {
         self.services[kind as usize].report()
     }
 
+    /// For the simulator: the node that takes or has taken the last snapshot.
+    pub fn saver(&self, kind: ServiceKind) -> Option<NodeId> {
+        self.services[kind as usize].saver()
+    }
+
     /// Why a service on this node has stopped, or can't begin.
     pub fn service_problem(&self, kind: ServiceKind) -> Option<&str> {
         self.services[kind as usize].problem()

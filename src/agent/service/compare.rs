@@ -18,7 +18,7 @@ use super::rings::{Outvote, ServiceAssignment, ServiceEvent, StartedSave};
 use super::snapshot::{Copied, Destinations};
 use super::{End, Machine, Running, ServiceRunner, defect, guard};
 use crate::base::checksum::fold64;
-use crate::base::ids::LogIndex;
+use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{Comparison, Entry, Proof, StatePart};
 use crate::protocol::peer::Vote;
 use crate::stream::SavedState;
@@ -50,6 +50,9 @@ pub(super) struct Voting {
     last_index: LogIndex,
     /// The last outvote was by bytes.
     pub(super) was_by_bytes: bool,
+    /// The first event after the snapshot that the service has loaded after an outvote.
+    pub(super) repaired_at: Option<Offset>,
+    tested: LogIndex,
     /// The last comparison that has outvoted this service, or seemed to.
     handled: LogIndex,
 }
@@ -144,9 +147,18 @@ impl ServiceRunner {
         1
     }
 
-    /// Drops the state if the batcher has found that it is outvoted.
-    pub(super) fn follow_outvote(&mut self) -> Result<(), End> {
-        let outvote = self.assignment.and_then(|assignment| assignment.outvote);
+    /// Tests the bytes if the batcher asks for that, and drops a state that is outvoted or no longer trusted.
+    pub(super) fn follow_comparisons(&mut self) -> Result<(), End> {
+        let (Some(assignment), Some(running)) = (&self.assignment, &self.running) else { return Ok(()) };
+        let ServiceAssignment { saved, proof, outvote, test_at, .. } = *assignment;
+        let next_offset = running.next_offset;
+        if let Some(index) = running.distrusted_at.filter(|index| replaces_outvoted(&saved, proof, *index)) {
+            self.voting.was_by_bytes = false;
+            return Err(End::Outvoted { index, is_by_operator: true });
+        }
+        if std::mem::replace(&mut self.voting.tested, test_at) < test_at {
+            self.test_own_bytes()?;
+        }
         let Some(Outvote { index, is_by_bytes }) =
             outvote.filter(|outvote| outvote.index > self.voting.handled)
         else {
@@ -154,22 +166,31 @@ impl ServiceRunner {
         };
         self.voting.handled = index;
         self.voting.was_by_bytes = is_by_bytes;
-        let Some(mut running) = self.running.take() else { return Ok(()) };
-        if is_by_bytes {
-            self.marker.set(running.next_offset);
-            let tested = guard(|| self.test_bytes(running.machine)).flatten();
-            let reason = |text| format!("cannot save and load its state: {text}");
-            let (machine, is_stable) = tested
-                .map_err(|text| defect(self.plan.kind, self.node, running.next_offset, &reason(text)))?;
-            running.machine = machine;
-            if !is_stable {
-                self.running = Some(running);
-                self.events.push(ServiceEvent::UnstableBytes);
-                return Ok(());
-            }
+        if is_by_bytes && !self.test_own_bytes()? {
+            return Ok(());
         }
+        if self.voting.repaired_at == Some(next_offset) {
+            let reason = "it differs from the majority right after it has loaded their snapshot, so `load` or `hash` is wrong";
+            return Err(defect(self.plan.kind, self.node, next_offset, reason));
+        }
+        tracing::error!(
+            "the service was outvoted: a majority has another state, which it loads now; run the same deterministic program on all nodes"
+        );
+        Err(End::Outvoted { index, is_by_operator: false })
+    }
+
+    /// Reports and returns whether the service's bytes are stable.
+    fn test_own_bytes(&mut self) -> Result<bool, End> {
+        let mut running = self.running.take().expect("only a running service is tested");
+        self.marker.set(running.next_offset);
+        let tested = guard(|| self.test_bytes(running.machine)).flatten();
+        let reason = |text| format!("cannot save and load its state: {text}");
+        let (machine, is_stable) =
+            tested.map_err(|text| defect(self.plan.kind, self.node, running.next_offset, &reason(text)))?;
+        running.machine = machine;
         self.running = Some(running);
-        Err(End::Outvoted(index))
+        self.events.push(ServiceEvent::BytesTested { is_stable });
+        Ok(is_stable)
     }
 
     /// Returns a machine with the same state, and whether each machine has saved that state as the same bytes.
@@ -199,20 +220,22 @@ impl ServiceRunner {
             tracing::info!(
                 "the service has another snapshot format than the majority, so their bytes can't be compared"
             );
-            self.events.push(ServiceEvent::UnstableBytes);
+            self.events.push(ServiceEvent::BytesTested { is_stable: false });
         }
     }
 
     pub(super) fn prune_own_snapshots(&mut self) {
         // The closure of a save may still be writing a file.
-        let Some(ServiceAssignment { saved, log_start, .. }) =
+        let Some(ServiceAssignment { saved, proof, log_start, .. }) =
             self.assignment.filter(|_| !self.voting.is_open())
         else {
             return;
         };
         // A later snapshot needs a majority of running services. So the others have passed the event at which this one has stopped.
         let is_overtaken = self.has_defect && saved.next_index > self.rings.progress.get().next_index;
-        if is_overtaken || self.outvoted_at.is_some() {
+        // A corrected program continues from its own file, because an unproven snapshot may be wrong.
+        let keeps_files = self.has_panicked && proof == Proof::Unproven;
+        if (is_overtaken && !keeps_files) || self.outvoted_at.is_some() {
             self.own.remove_if(|_| true);
         }
         self.own.prune(saved.next_index, log_start);

@@ -82,7 +82,9 @@ impl ServiceRunner {
                 next_output: *next_output,
             },
         );
-        let tests_format = self.outvoted_at.take().is_some() && self.voting.was_by_bytes;
+        let was_outvoted = self.outvoted_at.take().is_some();
+        let tests_format = was_outvoted && self.voting.was_by_bytes;
+        self.voting.repaired_at = was_outvoted.then_some(start.next_offset);
         self.rings.progress.set(Phase::Loading, start.next_index, Offset::ZERO);
         self.marker.set(start.next_offset);
         let noun = self.plan.kind.noun();
@@ -117,6 +119,7 @@ impl ServiceRunner {
             next_offset: start.next_offset,
             is_extended: proof != Proof::NotCompared,
             replies,
+            distrusted_at: None,
         });
         Ok(1)
     }

@@ -18,13 +18,13 @@ use crate::cli::health::service::{can_compare_states, describe_services, require
 use crate::cli::health::standbys::{describe_standbys, role_of};
 use crate::cli::health::tables::require_tables;
 use crate::cli::health::{ANSWER_TIMEOUT, Row, checksum_text, counter, last_jump, no_answer, slowest};
-use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
+use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::output;
 use crate::metrics::names;
 use crate::{Cluster, Error, Member, NodeStatus};
 
-/// After this time, `--check-service` relies on the last comparison.
-const COMPARISON_TIMEOUT: Duration = Duration::from_secs(30);
+/// Without `hash`, the nodes copy their states twice in this time.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Args)]
 pub struct StatusOptions {
@@ -51,10 +51,9 @@ pub struct StatusOptions {
 pub fn run(options: &StatusOptions) -> Outcome {
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet status", ANSWER_TIMEOUT)?;
     let mut rows = cluster.status_by_name()?;
+    let mut compared = Ok(());
     if options.check_service && can_compare_states(&rows) && require_service(&rows).is_ok() {
-        if let Err(error) = cluster.clone().with_timeout(COMPARISON_TIMEOUT).compare_states() {
-            output::print_stderr(format!("warning: the service's states were not compared now: {error}"));
-        }
+        compared = cluster.clone().with_timeout(COMPARISON_TIMEOUT).compare_states().map(drop);
         rows = cluster.status_by_name()?;
     }
     let problems = find_problems(&rows);
@@ -98,6 +97,8 @@ pub fn run(options: &StatusOptions) -> Outcome {
     check_can_commit(cluster, &rows)?;
     if options.check_service {
         require_service(&rows)?;
+        compared
+            .map_err(|error| Failure::new(FAILED, format!("cannot compare the service's states: {error}")))?;
     }
     if options.check_tables {
         require_tables(&rows)?;

@@ -25,6 +25,8 @@ impl Cluster {
 
     /// Waits for a valid snapshot with all that is committed now.
     pub(crate) fn take_snapshot(&self, trusted: Option<u16>) -> Result<ComparedStates, Error> {
+        // Only a leader writes outputs, and a snapshot must follow its outputs.
+        trusted.map(|node| self.transfer_leadership(node)).transpose()?;
         let mut admin = Admin::new(self)?;
         let committed = admin.committed()?;
         admin.compare_states(CompareRequest {

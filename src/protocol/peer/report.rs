@@ -102,9 +102,11 @@ pub struct Vote {
     pub total_ns: u64,
     /// The service has saved one state as different bytes, or has another format than a majority.
     pub has_unstable_bytes: bool,
+    /// Since this vote, a test has shown that the service saves one state as the same bytes.
+    pub has_stable_bytes: bool,
 }
 
-wire_struct!(Vote { index, hash, bytes, copy_ns, total_ns, has_unstable_bytes });
+wire_struct!(Vote { index, hash, bytes, copy_ns, total_ns, has_unstable_bytes, has_stable_bytes });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct VoteReport {

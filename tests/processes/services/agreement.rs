@@ -61,6 +61,35 @@ fn outvote_node_2(has_hash: bool, leader: u16) {
 }
 
 #[test]
+fn missing_voter_loads_no_wrong_state() {
+    let mut nodes =
+        Nodes::start_programs("", |at| Program { ignored: (at == 1).then_some("100"), ..quiet() });
+    nodes.client().transfer_leadership(1).unwrap();
+    nodes.programs[2].panics.store(true, Ordering::Relaxed);
+    let offset = nodes.publish(&["100"]);
+    nodes.wait_for_service(2, "stopped");
+    nodes.wait_for_note("no majority has the same state");
+    assert_eq!(nodes.status(0)["service"]["saved_offset"], 0);
+    nodes.start_program(2, Some("sum"), quiet());
+    wait_for("the majority's state", || (nodes.list_sums(offset) == ["100"; 3]).then_some(()));
+}
+
+#[test]
+fn trusted_state_reaches_a_node_that_was_down() {
+    let unstable = || Program { has_unstable_bytes: true, ..quiet() };
+    let mut nodes =
+        Nodes::start_programs("", |at| Program { ignored: (at == 1).then_some("100"), ..unstable() });
+    let offset = nodes.publish(&["100"]);
+    nodes.take_snapshot(&[]);
+    nodes.stop(1);
+    nodes.take_snapshot(&["--trust", "1", "--yes"]);
+    nodes.take_snapshot(&[]);
+    nodes.start_program(1, Some("sum"), unstable());
+    wait_for("the trusted state", || (nodes.list_sums(offset) == ["100"; 3]).then_some(()));
+    assert_eq!(nodes.status(1)["service"]["was_outvoted"], false);
+}
+
+#[test]
 fn unstable_bytes_restart_from_own_files() {
     let unstable = || Program { has_unstable_bytes: true, ..quiet() };
     let mut nodes =

@@ -17,7 +17,7 @@ impl Services {
         // A service of release 0.5 replies only from its first comparison on.
         let is_extended =
             stored.is_some_and(|stored| stored.proof != Proof::NotCompared || self.votes.round.is_some());
-        if is_extended && self.report.condition.has_state() && !view.cx.callers.is_backed_up() {
+        if is_extended && self.report.condition.has_state() {
             return None;
         }
 

@@ -160,7 +160,10 @@ impl Services {
     }
 
     /// The reports without those of standby nodes. Their snapshots would cross the WAN link twice, and retention would wait for that link.
-    fn reports_of_savers<'a>(&'a self, view: &View<'a>) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
+    pub(super) fn reports_of_savers<'a>(
+        &'a self,
+        view: &View<'a>,
+    ) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
         let membership = view.cx.raft.membership();
         self.reports(view).filter(|(node, _)| !membership.is_standby(*node))
     }

@@ -27,7 +27,7 @@ use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::service::{ServiceCondition, ServiceKind};
 use crate::entry::{ClockTimes, Entry, Proof, StatePart};
 use crate::protocol::client::PublishErrorCode;
-use crate::protocol::peer::{Report, ServiceReport};
+use crate::protocol::peer::{Report, ServiceReport, Vote};
 use crate::stream::Producers;
 use crate::tables::{Expiry, Tables, TotalSize};
 
@@ -81,6 +81,8 @@ pub(super) struct LocalService {
     pub(super) save: Option<Save>,
     /// Since when the program copies its state for a comparison.
     copying_since_ns: Option<u64>,
+    /// Why its last copy has failed.
+    pub(super) copy_problem: Option<String>,
     /// Why this node's last snapshot has failed. A valid snapshot of any node clears the text.
     pub(super) save_problem: Option<String>,
 }
@@ -124,6 +126,7 @@ impl LocalService {
             unsent: Vec::new(),
             offered: LogIndex::ZERO,
             copying_since_ns: None,
+            copy_problem: None,
             sent_bytes: 0,
             assignment: None,
             defect: None,
@@ -305,13 +308,16 @@ impl Services {
                 ServiceEvent::Copying => local.copying_since_ns = Some(cx.now_ns),
                 ServiceEvent::Copied { problem } => {
                     local.copying_since_ns = None;
-                    local.save_problem = problem;
+                    local.copy_problem = problem;
                 }
                 ServiceEvent::Voted(vote) => self.votes.cast(vote),
-                ServiceEvent::UnstableBytes => self.votes.note_unstable_bytes(),
-                ServiceEvent::Outvoted => {
+                ServiceEvent::BytesTested { is_stable } => self.votes.note_test(is_stable),
+                ServiceEvent::Outvoted { is_by_operator } => {
                     local.save = None;
-                    self.votes.note_outvoted(cx.now_ns + self.limits.compare_every_ns);
+                    self.votes.cast(Vote::default());
+                    if !is_by_operator {
+                        self.votes.alarm_end_ns = cx.now_ns + self.limits.compare_every_ns;
+                    }
                 }
                 // The state of a stopped service may be wrong, and its outputs may never be written.
                 ServiceEvent::Stopped(text) => {
@@ -497,6 +503,7 @@ impl Services {
                 proof: stored.proof,
                 compares_after: self.votes.compares_after(),
                 outvote: self.votes.outvote,
+                test_at: self.votes.test_at,
                 next_offset: stored.next_offset,
                 valid_at: same_state.map_or(producers.applied_index(), |last| last.valid_at),
                 log_start: view.retention.log_start().index,

@@ -49,7 +49,7 @@ use crate::agent::service::{LocalParts, Question, ServiceLimits};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
 use crate::base::service::{ServiceCondition, ServiceKind};
-use crate::entry::{Entry, EntryKind, StatePart};
+use crate::entry::{Comparison, Entry, EntryKind, StatePart};
 use crate::metrics::{Counter, Counters, names, split_text};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::protocol::peer::{Report, ServiceReport};
@@ -301,7 +301,12 @@ impl Services {
             self.kind == ServiceKind::Tables || limited.is_none_or(|client| client.may_read(&local.name))
         };
         let Some(local) = self.local.as_ref().filter(is_visible) else { return Vec::new() };
-        let problem = local.problem.as_ref().or(local.save_problem.as_ref()).into_iter();
+        let problem = local
+            .problem
+            .as_ref()
+            .or(local.save_problem.as_ref())
+            .or(local.copy_problem.as_ref())
+            .into_iter();
         if self.kind == ServiceKind::Tables {
             return problem.flat_map(|text| split_text(names::TABLES_PROBLEM, text)).collect();
         }
@@ -326,6 +331,12 @@ impl Services {
     /// Why this node's service has stopped, or can't begin.
     pub fn problem(&self) -> Option<&str> {
         self.local.as_ref().and_then(|local| local.problem.as_deref())
+    }
+
+    /// The node that the newest comparison has asked for a snapshot, or else the one in this node's report.
+    pub fn saver(&self) -> Option<NodeId> {
+        let asked = self.votes.round.as_ref().map(|round| round.comparison).filter(Comparison::is_stored);
+        asked.map(|comparison| comparison.saver).or(self.report.saver)
     }
 
     /// Whether this node saves at less than the pace of the events.

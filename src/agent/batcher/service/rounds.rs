@@ -144,7 +144,7 @@ impl Services {
             && view.confirmed_commit().is_some()
             && !is_in_flight
             && self.votes.round.as_ref().is_none_or(|round| round.is_settled)
-            && !self.reports(view).any(is_busy)
+            && !self.reports_of_savers(view).any(is_busy)
     }
 
     fn list_able_voters<'a>(&'a self, view: &View<'a>) -> impl Iterator<Item = NodeId> {

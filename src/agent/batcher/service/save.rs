@@ -22,6 +22,8 @@ const WINDOW: usize = 32;
 const BURST: usize = 4;
 const PAUSE_NS_MAX: u64 = 20 * NS_PER_MS;
 const RESEND_NS: u64 = NS_PER_S;
+/// If the outputs before a snapshot are missing for this long, the leader's service may never compute them.
+const OUTPUTS_WAIT_NS: u64 = 20 * NS_PER_S;
 
 /// One part of a snapshot: its description, and its bytes of the state.
 #[derive(Clone)]
@@ -61,6 +63,8 @@ pub(super) struct Save {
     /// Since when parts are unconfirmed.
     busy_since_ns: u64,
     next_burst_ns: u64,
+    /// Since when the last part waits for outputs.
+    waiting_since_ns: Option<u64>,
     pub(super) started_ns: u64,
     /// Why the program has failed.
     pub(super) problem: Option<String>,
@@ -87,6 +91,7 @@ impl Save {
             allowed_growth: 1,
             busy_since_ns: 0,
             next_burst_ns: 0,
+            waiting_since_ns: None,
             started_ns,
             problem: None,
         }
@@ -126,7 +131,7 @@ impl Save {
         !part.is_last()
     }
 
-    /// Returns the parts to send now. `None`: the snapshot has failed, its service is deleted, or the log has one that is at least as new.
+    /// Returns the parts to send now. `None`: the snapshot has failed or lacks its outputs, its service is deleted, or the log has one that is at least as new.
     pub(super) fn take_due(
         &mut self,
         stored: Option<StoredService<'_>>,
@@ -150,6 +155,15 @@ impl Save {
         self.take_pieces()?;
         // If all nodes restart with this state, nobody computes the outputs before it again.
         let has_outputs = stored.next_output >= self.next.next_output;
+        if !has_outputs
+            && self.pieces.is_none()
+            && now_ns >= *self.waiting_since_ns.get_or_insert(now_ns) + OUTPUTS_WAIT_NS
+        {
+            tracing::warn!(
+                "giving up a snapshot, because the log lacks outputs that this node's service has computed"
+            );
+            return None;
+        }
         if self.pieces.is_none()
             && self.unconfirmed.is_empty()
             && has_outputs

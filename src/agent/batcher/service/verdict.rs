@@ -2,6 +2,8 @@
 //!
 //! A *vote* is a checksum of one node's state. Equal hashes or equal bytes prove equal states. Different bytes prove nothing, because a
 //! `HashMap` has another order on each node. So only a majority with equal values decides, and a missing vote counts against it.
+//!
+//! If stable bytes differ while a voter is missing, one of the states is wrong, and that voter would load it. So no snapshot counts then.
 
 use crate::base::ids::NodeId;
 use crate::protocol::peer::Vote;
@@ -30,7 +32,9 @@ pub(super) enum Verdict {
     Majority(Checksum),
     /// A majority has reported bytes, but not the same ones.
     NotComparable,
-    /// A majority has reported hashes, but not the same one.
+    /// The bytes differ, and a voter is missing. The nodes must test whether their bytes are stable.
+    Untested,
+    /// A majority has reported hashes or stable bytes, but not the same ones.
     Split,
 }
 
@@ -70,8 +74,10 @@ impl Ballots {
         match hashes().chain(bytes().filter(|_| is_stable)).find(has_majority) {
             Some(checksum) => Verdict::Majority(checksum),
             None if hashes().count() >= self.quorum() => Verdict::Split,
-            None if bytes().count() >= self.quorum() => Verdict::NotComparable,
-            None => Verdict::Open,
+            None if bytes().count() < self.quorum() => Verdict::Open,
+            None if !is_stable || bytes().count() == self.voters => Verdict::NotComparable,
+            None if votes().all(|vote| vote.bytes.is_none() || vote.has_stable_bytes) => Verdict::Split,
+            None => Verdict::Untested,
         }
     }
 }
@@ -106,7 +112,11 @@ mod tests {
         let unstable = Vote { has_unstable_bytes: true, ..bytes(1) };
         assert_eq!(count(3, &[bytes(1), bytes(2), bytes(2)]), Verdict::Majority(Checksum::Bytes(2)));
         assert_eq!(count(3, &[unstable, bytes(2), bytes(2)]), Verdict::NotComparable);
-        assert_eq!(count(3, &[bytes(1), bytes(2)]), Verdict::NotComparable);
+        assert_eq!(count(3, &[bytes(1), bytes(2), bytes(3)]), Verdict::NotComparable);
+        assert_eq!(count(3, &[unstable, bytes(2)]), Verdict::NotComparable);
+        let stable = |value| Vote { has_stable_bytes: true, ..bytes(value) };
+        assert_eq!(count(3, &[stable(1), bytes(2)]), Verdict::Untested);
+        assert_eq!(count(3, &[stable(1), stable(2)]), Verdict::Split);
         assert_eq!(count(3, &[hash(2), bytes(2)]), Verdict::Open);
     }
 }

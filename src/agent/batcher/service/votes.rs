@@ -22,7 +22,8 @@ pub(super) struct Round {
     /// When a vote last arrived, or a voter came closer to the entry.
     pub progress_ns: u64,
     progress: Progress,
-    /// No further vote is expected.
+    expects_votes: bool,
+    /// Neither a vote nor a reaction to the votes is expected.
     pub is_settled: bool,
 }
 
@@ -52,6 +53,8 @@ pub(super) struct Votes {
     /// The service doesn't vote at the entries that were in the log at its start. A `save` that crashes would crash again there.
     pub log_end_at_start: LogIndex,
     pub outvote: Option<Outvote>,
+    /// The service must test its bytes, because of the comparison at this entry.
+    pub test_at: LogIndex,
     /// Until then, the status shows that this node was outvoted.
     pub alarm_end_ns: u64,
     pub agreement: Agreement,
@@ -70,6 +73,7 @@ impl Votes {
             comparison,
             progress_ns: now_ns,
             progress,
+            expects_votes: true,
             is_settled: false,
         });
     }
@@ -83,22 +87,12 @@ impl Votes {
         self.own = Vote { has_unstable_bytes: self.own.has_unstable_bytes, ..vote };
     }
 
-    /// The service's bytes prove nothing, so it may have been outvoted with a right state.
-    pub(super) const fn note_unstable_bytes(&mut self) {
-        self.own.has_unstable_bytes = true;
-        self.alarm_end_ns = 0;
-    }
-
-    /// The service has dropped its state. The next one must vote again.
-    pub(super) fn note_outvoted(&mut self, alarm_end_ns: u64) {
-        self.cast(Vote::default());
-        let Some(Round { offset, comparison, .. }) = self.round else { return };
-        if !comparison.is_trusted {
-            tracing::error!(
-                "the service was outvoted at offset {offset}: a majority has another state, which it loads now; check that all nodes run the \
-                 same deterministic program"
-            );
-            self.alarm_end_ns = alarm_end_ns;
+    pub(super) const fn note_test(&mut self, is_stable: bool) {
+        self.own.has_stable_bytes = is_stable;
+        self.own.has_unstable_bytes = !is_stable;
+        // Such bytes prove nothing, so the service may have been outvoted with a right state.
+        if !is_stable {
+            self.alarm_end_ns = 0;
         }
     }
 
@@ -173,10 +167,15 @@ impl Services {
         let ballots = self.collect_ballots(round.index, view);
         // All nodes have the new format now. If the bytes are equal by chance, the next outvote shows that again.
         self.votes.own.has_unstable_bytes &= !ballots.have_all_equal_bytes();
-        let verdict = ballots.count();
+        let verdict = match ballots.count() {
+            verdict @ Verdict::Majority(_) => verdict,
+            // The next round includes the leader.
+            _ if round.comparison.except != Comparison::NOBODY => Verdict::Open,
+            verdict => verdict,
+        };
         self.watch_round(&mut round, &ballots, verdict, view);
         let is_valid = stored.is_some_and(|stored| stored.saved.next_index == round.index.next());
-        self.judge_own_state(&round, verdict, is_valid, view);
+        self.judge_own_state(&round, verdict);
         self.judge_own_save(&round, verdict, view);
         if round.is_settled {
             self.note_result(&round, &ballots, verdict, is_valid);
@@ -190,11 +189,18 @@ impl Services {
             let vote = self.vote_of(*node, view);
             let will_vote = report.index <= round.index || is_busy((*node, report));
             // A node that differs either drops its state, or reports that its bytes prove nothing.
-            let differs =
-                matches!(verdict, Verdict::Majority(checksum) if checksum.matches(&vote) == Some(false));
+            let must_react = match verdict {
+                Verdict::Majority(checksum) => checksum.matches(&vote) == Some(false),
+                Verdict::Untested => vote.bytes.is_some() && !vote.has_stable_bytes,
+                _ => false,
+            };
             report.condition.has_state()
                 && view.cx.raft.membership().is_voter(*node)
-                && if vote.index == round.index { differs && !round.comparison.is_trusted } else { will_vote }
+                && if vote.index == round.index {
+                    must_react && !round.comparison.is_trusted
+                } else {
+                    will_vote
+                }
         };
         let awaited = || self.reports(view).filter(is_awaited);
         let positions =
@@ -204,29 +210,27 @@ impl Services {
             round.progress_ns = now_ns;
         }
         // A copy can take long. Without a majority, the round must wait for it.
-        let waits_for_copy = verdict == Verdict::Open && awaited().any(is_busy);
-        let is_overdue = now_ns >= round.progress_ns + self.limits.save_pause_ns && !waits_for_copy;
+        let waits_for_copy = !matches!(verdict, Verdict::Majority(_)) && awaited().any(is_busy);
+        let has_waited =
+            |pauses: u64| now_ns >= round.progress_ns + pauses * self.limits.save_pause_ns && !waits_for_copy;
+        let lacks_vote = awaited().any(|(node, _)| self.vote_of(node, view).index != round.index);
+        let is_overdue = has_waited(if verdict == Verdict::Untested { 2 } else { 1 });
+        round.expects_votes = lacks_vote && !has_waited(1);
         round.is_settled = awaited().next().is_none() || is_overdue;
     }
 
-    fn judge_own_state(&mut self, round: &Round, verdict: Verdict, is_valid: bool, view: &View<'_>) {
-        let Round { index, comparison, .. } = *round;
+    fn judge_own_state(&mut self, round: &Round, verdict: Verdict) {
+        let index = round.index;
         let own = self.votes.own;
-        if comparison.is_trusted {
-            let trusted = self.vote_of(comparison.saver, view);
-            let is_same = comparison.saver == view.cx.settings.node_id
-                || (own.index == index
-                    && trusted.index == index
-                    && own.hash.is_some()
-                    && own.hash == trusted.hash);
-            if is_valid && !is_same && index > self.votes.log_end_at_start {
-                self.votes.outvote = Some(Outvote { index, is_by_bytes: false });
+        match verdict {
+            // The service itself finds that a trusted snapshot replaces its state.
+            _ if own.index != index || round.comparison.is_trusted => {}
+            Verdict::Majority(checksum) if checksum.matches(&own) == Some(false) => {
+                self.votes.outvote =
+                    Some(Outvote { index, is_by_bytes: matches!(checksum, Checksum::Bytes(_)) });
             }
-        } else if let Verdict::Majority(checksum) = verdict
-            && own.index == index
-            && checksum.matches(&own) == Some(false)
-        {
-            self.votes.outvote = Some(Outvote { index, is_by_bytes: matches!(checksum, Checksum::Bytes(_)) });
+            Verdict::Untested if own.bytes.is_some() && !round.expects_votes => self.votes.test_at = index,
+            _ => {}
         }
     }
 
@@ -239,10 +243,7 @@ impl Services {
             Verdict::Majority(checksum) if has_voted && checksum.matches(&own) == Some(true) => {
                 Some(Proof::Agreed)
             }
-            // A node that was left out has no file from which it could restart.
-            Verdict::NotComparable if round.is_settled && round.comparison.except == Comparison::NOBODY => {
-                Some(Proof::Unproven)
-            }
+            Verdict::NotComparable if round.is_settled => Some(Proof::Unproven),
             _ => None,
         };
         let Some(local) = &mut self.local else { return };
@@ -265,10 +266,8 @@ impl Services {
             _ if comparison.is_trusted => (is_valid.then_some(Agreement::Unknown), Vec::from_iter(trusted)),
             Verdict::Majority(checksum) => (Some(Agreement::Majority), ballots.list_agreeing(checksum)),
             Verdict::Split => (Some(Agreement::Split), Vec::new()),
-            Verdict::NotComparable if comparison.except == Comparison::NOBODY => {
-                (Some(Agreement::NotComparable), Vec::new())
-            }
-            Verdict::NotComparable | Verdict::Open => (None, Vec::new()),
+            Verdict::NotComparable => (Some(Agreement::NotComparable), Vec::new()),
+            Verdict::Untested | Verdict::Open => (None, Vec::new()),
         };
         let result = RoundResult { index, offset, trusted, agreed };
         let votes = &mut self.votes;
@@ -280,7 +279,8 @@ impl Services {
             votes.last_stored =
                 votes.last_result.clone().filter(|_| !is_new(&votes.last_result)).or(Some(result.clone()));
         }
-        if let Some(agreement) = agreement.filter(|_| is_new(&votes.last_result)) {
+        let ends_split = votes.agreement == Agreement::Split && verdict == Verdict::NotComparable;
+        if let Some(agreement) = agreement.filter(|_| ends_split || is_new(&votes.last_result)) {
             votes.agreement = agreement;
             votes.last_result = Some(result);
         }

@@ -122,7 +122,7 @@ impl Cluster {
             return Ok(());
         };
         let membership = leader.raft().membership();
-        let mut savers = ServiceKind::ALL.into_iter().filter_map(|kind| leader.service_report(kind).saver);
+        let mut savers = ServiceKind::ALL.into_iter().filter_map(|kind| leader.saver(kind));
         // A node that was a voter can finish its snapshot.
         let was_voter = self.operator.counts.promoted > 0;
         match savers.find(|saver| membership.is_standby(*saver) && !was_voter) {
