@@ -59,6 +59,8 @@ pub const ID_BYTES_MAX: usize = 255;
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
 /// Largest reply of a service to a call.
 pub const REPLY_BYTES_MAX: usize = 1 << 20;
+/// The memory of all replies that wait for repeated calls. Nodes must drop the same ones, so this belongs to the cluster version.
+pub const STORED_REPLIES_BYTES_MAX: usize = 16 << 20;
 /// Most bytes of a service's outputs for one event, from cluster version 10 on.
 pub const SERVICE_OUTPUTS_BYTES_MAX: usize = 64 << 20;
 /// Longest key of a row.

@@ -94,7 +94,7 @@ pub use row::{
     TimeAttribute, check_key,
 };
 pub use row_time::{
-    ClockTimes, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, UNNAMED_PREFIX,
+    ClockTimes, ERASURES_TOPIC, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, UNNAMED_PREFIX,
     delayed_attributes, encode_delayed, is_internal_topic, is_time_attribute, key_of_timer, matches_prefix,
     strip_later, target_topic,
 };

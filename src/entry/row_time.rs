@@ -17,6 +17,8 @@ use crate::base::ids::Sequence;
 pub const EXPIRED_ATTRIBUTE: &str = "tercet.expired";
 /// The delayed events of a topic wait in the table whose name is this prefix and the topic.
 pub const LATER_PREFIX: &str = "tercet.later.";
+/// An empty event here follows an erasure in a cluster with a service.
+pub const ERASURES_TOPIC: &str = "tercet.erasures";
 /// If the user gives a timer no name, the client generates a name with this prefix.
 pub const UNNAMED_PREFIX: &str = "~";
 /// The producer of the leader's deletes and delayed events. It has the id of the tables, and its sequences are its offsets.
@@ -102,7 +104,7 @@ pub fn is_internal_topic(topic: &str) -> bool {
 
 #[inline(never)]
 fn has_internal_prefix(topic: &str) -> bool {
-    topic.starts_with(LATER_PREFIX) || topic.starts_with(RETRIES_PREFIX)
+    topic.starts_with(LATER_PREFIX) || topic.starts_with(RETRIES_PREFIX) || topic == ERASURES_TOPIC
 }
 
 /// Whether a pattern with this prefix matches the topic. `t*` matches no internal topic, because it would show their events to clients

@@ -18,7 +18,7 @@ use crate::agent::service::{AppliedOutputs, Input, Machine, ServicePlan, StateMa
 use crate::base::ids::Sequence;
 use crate::base::service::ServiceKind;
 use crate::client::{ERROR_BYTES_MAX, Outputs, StoredEvent, check_service_name};
-use crate::entry::{EventView, RETRIES_PREFIX, Retry};
+use crate::entry::{ERASURES_TOPIC, EventView, RETRIES_PREFIX, Retry};
 use crate::node::NodeBuilder;
 use crate::protocol::client::{ReplyKind, ReplyView};
 
@@ -200,7 +200,9 @@ impl<S: Service> StateMachine for Adapter<S> {
         // An older retry was for an earlier service with this name. This one has got the original.
         let is_for_another = Retry::find(producer, event.attributes)
             .is_some_and(|retry| retry.consumer != &*self.name || is_replayed);
-        if event.is_timer_row() || event.topic.starts_with(RETRIES_PREFIX) || is_for_another {
+        let is_internal =
+            event.is_timer_row() || event.topic.starts_with(RETRIES_PREFIX) || event.topic == ERASURES_TOPIC;
+        if is_internal || is_for_another {
             self.clear_reply();
             return AppliedOutputs::default();
         }

@@ -43,6 +43,11 @@ class Asyncio(unittest.TestCase):
         self.assertEqual([reply.body for reply in replies], [body * 2 for body in bodies * 2])
         self.assertEqual(pickle.loads(pickle.dumps(replies[0])), replies[0])
 
+    def test_close_reports_a_call_that_is_not_stored(self) -> None:
+        with self.assertRaises(tercet.IdReused), tercet.Cluster(os.environ["LEDGER"]).caller("ledger") as caller:
+            caller.call("other", "1", attributes={"tercet.id": "closed"})
+            caller.send("other", "2", attributes={"tercet.id": "closed"})
+
     def test_awaited_calls_of_tables_have_their_results(self) -> None:
         async def main() -> None:
             table = CLUSTER.table("awaited-rows")

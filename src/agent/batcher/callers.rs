@@ -9,7 +9,6 @@ use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::commands::ConnectionId;
 use crate::agent::rings::ring::RingSender;
 use crate::agent::service::AckedCalls;
-use crate::base::ids::Offset;
 use crate::protocol::client::AckRun;
 
 #[derive(Default)]
@@ -33,14 +32,27 @@ impl Callers {
         self.connections.remove(&connection);
     }
 
-    /// `last_offset` is the last committed event.
     #[inline]
-    pub fn note_ack(&mut self, connection: ConnectionId, run: AckRun, last_offset: Offset) {
-        if let Some(ring) = &mut self.ring
-            && self.connections.contains(&connection)
-            && run.kind.has_reply()
-        {
-            self.backlog.send(ring, AckedCalls { connection, run, last_offset });
+    pub fn is_caller(&self, connection: ConnectionId) -> bool {
+        self.connections.contains(&connection)
+    }
+
+    /// The dispatcher limits the calls of each connection, and so the backlog.
+    pub fn send(&mut self, calls: AckedCalls) {
+        let Some(ring) = &mut self.ring else { return };
+        // After an election, each repeated call comes alone.
+        let last = self
+            .backlog
+            .last_mut()
+            .filter(|last| last.connection == calls.connection && last.run.is_continued_by(&calls.run));
+        match last {
+            Some(last) => {
+                *last = AckedCalls {
+                    run: AckRun { count: last.run.count + calls.run.count, ..last.run },
+                    ..calls
+                }
+            }
+            None => self.backlog.send(ring, calls),
         }
     }
 
@@ -48,7 +60,6 @@ impl Callers {
         self.ring.as_mut().map_or(0, |ring| self.backlog.flush(ring))
     }
 
-    /// Whether the service is too slow for further calls.
     pub fn is_backed_up(&self) -> bool {
         !self.backlog.is_empty()
     }

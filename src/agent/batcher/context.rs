@@ -16,10 +16,11 @@ use crate::agent::rings::BatcherRings;
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, LogCommand, ReplyTo};
 use crate::agent::rings::control::{Control, Fatal};
-use crate::base::ids::{NodeId, Offset, Term};
+use crate::agent::service::AckedCalls;
+use crate::base::ids::{LogIndex, NodeId, Offset, Term};
 use crate::entry::{ArchiveRules, EventView, checked_events};
 use crate::metrics::Counters;
-use crate::protocol::client::{AckRun, Leader, PublishErrorCode, RequestErrorCode, ServerMessage};
+use crate::protocol::client::{AckKind, AckRun, Leader, PublishErrorCode, RequestErrorCode, ServerMessage};
 use crate::protocol::peer::DiskSpace;
 use crate::raft::Raft;
 use crate::stream::KnownProducer;
@@ -81,7 +82,12 @@ impl Context {
     /// The events are committed.
     pub fn acknowledge(&mut self, connection: ConnectionId, run: AckRun) {
         self.reply(BatcherReply::Ack { connection, run });
-        self.callers.note_ack(connection, run, self.log.applied().last_offset());
+        if self.callers.is_caller(connection) && run.kind.has_reply() {
+            let applied = self.log.applied();
+            let erasure = self.newest_rules.newest_erasure().filter(|_| run.kind != AckKind::Written);
+            let erased_at = erasure.map_or(LogIndex::ZERO, |erasure| erasure.since.min(applied.index));
+            self.callers.send(AckedCalls { connection, run, last_offset: applied.last_offset(), erased_at });
+        }
     }
 
     pub fn answer(&mut self, connection: ConnectionId, message: &ServerMessage<'_>) {

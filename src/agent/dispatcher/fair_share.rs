@@ -128,6 +128,11 @@ impl FairShare {
             && now_ns < self.stall_ns()
     }
 
+    /// The number of clients that have sent events lately.
+    pub const fn publishers(&self) -> u64 {
+        self.publishers
+    }
+
     /// When the limit ends if nothing is committed.
     pub const fn stall_ns(&self) -> u64 {
         self.progress_ns + STALL_NS

@@ -32,7 +32,7 @@ use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::rings::DispatcherRings;
 use super::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId};
 use super::service::DispatcherServiceRings;
-use crate::base::ids::{GroupId, Offset, ProducerId};
+use crate::base::ids::{GroupId, ProducerId};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness};
 use crate::entry::{Durability, PARTITIONS};
@@ -685,24 +685,10 @@ enum Handled {
 
 /// Appends a run, or extends the last one if sequences and offsets are contiguous.
 fn push_run(runs: &mut Vec<AckRun>, run: AckRun) {
-    if let Some(last) = runs.last_mut() {
-        let count = u64::from(last.count);
-        // Offset zero means that the run has no known offsets. Such a run joins only another run without offsets.
-        let offsets_continue = if last.first_offset == Offset::ZERO {
-            run.first_offset == Offset::ZERO
-        } else {
-            run.first_offset == last.first_offset.plus(count)
-        };
-        if last.producer_id == run.producer_id
-            && last.kind == run.kind
-            && last.first_sequence.plus(count) == run.first_sequence
-            && offsets_continue
-        {
-            last.count += run.count;
-            return;
-        }
+    match runs.last_mut().filter(|last| last.is_continued_by(&run)) {
+        Some(last) => last.count += run.count,
+        None => runs.push(run),
     }
-    runs.push(run);
 }
 
 fn flush_runs<S: NetStream>(client: &mut Client<S>, group: GroupId, durability: Durability) {

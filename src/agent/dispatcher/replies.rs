@@ -10,6 +10,7 @@ use super::{Client, Dispatcher};
 use crate::agent::rings::commands::ConnectionId;
 use crate::agent::service::{DispatcherServiceRings, ForCaller};
 use crate::base::clock::NS_PER_MS;
+use crate::base::limits::STORED_REPLIES_BYTES_MAX;
 use crate::base::net::{Net, NetStream};
 use crate::protocol::client::{AckRun, Replies};
 use crate::protocol::frame::Checksum;
@@ -103,7 +104,9 @@ impl<N: Net> Dispatcher<N> {
         self.note_answered(connection, run.count);
         let Some(client) = self.clients.find(connection) else { return };
         let checksum = Checksum::to_send(client.protocol, client.connection.stream.uses_shared_memory());
-        self.send(connection, |group, out| Replies { run, bytes }.encode(group, checksum, out));
+        // The nodes must be able to store all replies that their callers have not confirmed.
+        let window_bytes = (STORED_REPLIES_BYTES_MAX as u64 / 2 / self.shares.publishers().max(1)) as u32;
+        self.send(connection, |group, out| Replies { run, window_bytes, bytes }.encode(group, checksum, out));
     }
 
     fn note_answered(&mut self, connection: ConnectionId, count: u32) {

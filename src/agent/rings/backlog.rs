@@ -33,6 +33,11 @@ impl<T> Backlog<T> {
         self.0.push_back(item);
     }
 
+    /// The message that waits last.
+    pub fn last_mut(&mut self) -> Option<&mut T> {
+        self.0.back_mut()
+    }
+
     /// Drops the messages for which `is_kept` is false.
     pub fn retain(&mut self, is_kept: impl FnMut(&T) -> bool) {
         self.0.retain(is_kept);

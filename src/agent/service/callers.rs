@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use super::replies::StoredReplies;
 use super::rings::{AckedCalls, CallerRings, ForCaller};
 use crate::agent::rings::backlog::Backlog;
-use crate::base::ids::Offset;
+use crate::base::ids::{LogIndex, Offset};
 use crate::protocol::client::AckRun;
 
 /// A message gets no further reply from this size on.
@@ -63,15 +63,15 @@ impl Callers {
         work
     }
 
-    /// Answers the calls before this offset. Replies to a part of a run wait for [`Self::send`].
+    /// Answers as far as the service has applied the log. Replies to a part of a run wait for [`Self::send`].
     #[inline]
-    pub(super) fn answer(&mut self, stored: &StoredReplies, next_offset: Offset) {
-        while let Some(AckedCalls { run, last_offset, .. }) =
+    pub(super) fn answer(&mut self, stored: &StoredReplies, next_offset: Offset, next_index: LogIndex) {
+        while let Some(AckedCalls { run, last_offset, erased_at, .. }) =
             self.waiting.front().filter(|_| !self.is_blocked)
         {
             let number = u64::from(self.count);
             let offset = (run.first_offset != Offset::ZERO).then(|| run.first_offset.plus(number));
-            if offset.unwrap_or(*last_offset) >= next_offset {
+            if offset.unwrap_or(*last_offset) >= next_offset || *erased_at >= next_index {
                 return;
             }
             let sequence = run.first_sequence.plus(number);

@@ -147,8 +147,8 @@ pub struct Surroundings {
 pub enum End {
     /// The log begins at this entry, after the next one that is needed. A saved state has to replace the machine.
     Trimmed(LogIndex),
-    /// At this `compare` entry, a majority had another state.
-    Outvoted(LogIndex),
+    /// At this `compare` entry, a majority had another state, or an operator has chosen one.
+    Outvoted { index: LogIndex, is_by_operator: bool },
     /// The node stops.
     Interrupted,
     /// The text is for the operator.
@@ -169,6 +169,8 @@ struct Running {
     next_offset: Offset,
     is_extended: bool,
     replies: StoredReplies,
+    /// At this entry, an operator has trusted another node. The next valid snapshot replaces this state.
+    distrusted_at: Option<LogIndex>,
 }
 
 impl Running {
@@ -225,6 +227,8 @@ pub struct ServiceRunner {
     /// The service has a defect, or the node stops. This runner creates no further state machine.
     is_stopped: bool,
     has_defect: bool,
+    /// The defect is a panic in `apply`, so the state before it was right.
+    has_panicked: bool,
     /// The comparison that has outvoted the last state machine, until the next one begins.
     outvoted_at: Option<LogIndex>,
     voting: Voting,
@@ -271,6 +275,7 @@ impl ServiceRunner {
             running: None,
             is_stopped: false,
             has_defect: false,
+            has_panicked: crash_offset.is_some(),
             outvoted_at: None,
             voting: Voting::default(),
             own: listed.ok().flatten().unwrap_or_else(|| OwnSnapshots::without_files(snapshots)),
@@ -299,7 +304,7 @@ impl ServiceRunner {
     pub fn step(&mut self, now_ns: u64, wait: &mut dyn FnMut()) -> usize {
         self.now_ns = now_ns;
         let mut work = self.finish_vote() + self.take_assignment() + self.callers.receive();
-        let applied = self.follow_outvote().and_then(|()| match self.running.take() {
+        let applied = self.follow_comparisons().and_then(|()| match self.running.take() {
             Some(mut running) => self.advance(&mut running).inspect(|_| self.running = Some(running)),
             None => self.begin(wait),
         });
@@ -308,7 +313,7 @@ impl ServiceRunner {
         work += applied.unwrap_or_else(|end| self.end(end));
         match &self.running {
             Some(running) => {
-                self.callers.answer(&running.replies, running.next_offset);
+                self.callers.answer(&running.replies, running.next_offset, running.next_index());
                 self.callers.send();
             }
             None => {
@@ -439,6 +444,10 @@ impl ServiceRunner {
         let view = entry.view();
         if let Some(comparison) = view.comparison().ok().filter(|comparison| comparison.id == running.id) {
             running.is_extended = true;
+            running.replies.expire(entry.header().log_time_ns);
+            if comparison.is_trusted && comparison.saver != self.node {
+                running.distrusted_at = Some(entry.index());
+            }
             self.compare(running, entry, &comparison);
         } else if let Ok(id) = view.deleted_producer() {
             running.replies.drop_producer(id);
@@ -503,6 +512,7 @@ impl ServiceRunner {
         let input =
             Input { entry: entry.header(), offset, producer: producer.name, event, is_replayed, is_extended };
         let applied = guard(|| running.machine.apply(&input, self.kept.next_output()));
+        self.has_panicked = applied.is_err();
         let outputs = applied.map_err(|text| defect(self.plan.kind, self.node, offset, &text))?;
         if outputs.count > 0 {
             self.kept.add(&outputs.bytes);
@@ -510,11 +520,11 @@ impl ServiceRunner {
         }
         if let Machine::Program(program) = &running.machine
             && is_extended
-            && let Some(call) = Call::of(&event)
+            && let Some(call) = Call::of(&event, entry.header().log_time_ns)
         {
             running.replies.add(producer.id, offset, &call, program.reply());
             // The next replies could displace this one.
-            self.callers.answer(&running.replies, offset.next());
+            self.callers.answer(&running.replies, offset.next(), entry.index());
         }
         Ok(())
     }
@@ -572,12 +582,12 @@ impl ServiceRunner {
                 );
                 self.log_start = first;
             }
-            End::Outvoted(index) => {
+            End::Outvoted { index, is_by_operator } => {
                 self.kept = KeptOutputs::default();
                 self.kept.set_leading(self.assignment.and_then(|assignment| assignment.leading));
                 self.outvoted_at = Some(index);
                 self.prune_own_snapshots();
-                self.events.push(ServiceEvent::Outvoted);
+                self.events.push(ServiceEvent::Outvoted { is_by_operator });
             }
             End::Interrupted => self.is_stopped = true,
             End::Defect(text) => {

@@ -4,9 +4,10 @@
 //! stores the replies. They are a part of the replicated state: only entries of the log change them, and snapshots contain them.
 //!
 //! Each call names the first reply that its caller lacks, which frees the earlier ones. The reply to a call with an id stays, because any
-//! producer can repeat that call later. If all replies need too much memory, the oldest go.
+//! producer can repeat that call later. Any reply goes after an hour.
+//!
+//! If all replies need too much memory, those go that nobody is likely to wait for, and then those of the caller with the most bytes.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::io::{self, Read};
 
@@ -15,15 +16,18 @@ use twox_hash::XxHash3_64;
 use crate::archive::list_selectors;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::checksum::{crc32, fold64};
+use crate::base::clock::NS_PER_S;
 use crate::base::ids::{Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, layout};
+use crate::base::limits::STORED_REPLIES_BYTES_MAX as BYTES_MAX;
 use crate::entry::{Erasure, EventView, ID_ATTRIBUTE, KEY_ATTRIBUTE, REPLY_ATTRIBUTE};
 use crate::protocol::client::{AckKind, ReplyKind, ReplyView};
 
-/// The memory of all replies. Nodes must drop the same replies, so this belongs to the cluster version.
-const BYTES_MAX: usize = 16 << 20;
-/// Finding the oldest replies takes time, so this much is freed at once.
+/// Choosing the replies to drop takes time, so this much is freed at once.
 const FREED_BYTES: usize = BYTES_MAX / 16;
+const KEEP_NS: u64 = 3600 * NS_PER_S;
+/// A caller has got a reply of this age, or has given up.
+const AWAITED_NS: u64 = 60 * NS_PER_S;
 /// Stands for the producer of all calls with ids.
 const ANY_PRODUCER: ProducerId = ProducerId(0);
 
@@ -47,6 +51,8 @@ layout! {
         producer: ProducerId;
         sequence: Sequence;
         offset: Offset, from 1;
+        /// That of the call.
+        log_time_ns: u64;
         /// The topic and the key of the call follow, for erasures. The body of the reply comes last.
         topic_bytes: u8;
         has_key: bool;
@@ -75,11 +81,12 @@ pub(super) struct Call<'a> {
     topic: &'a str,
     key: Option<&'a [u8]>,
     sequence: Sequence,
+    log_time_ns: u64,
 }
 
 impl<'a> Call<'a> {
     #[inline]
-    pub(super) fn of(event: &EventView<'a>) -> Option<Self> {
+    pub(super) fn of(event: &EventView<'a>, log_time_ns: u64) -> Option<Self> {
         let mut first_missing = None;
         let mut has_id = false;
         let mut key = None;
@@ -97,6 +104,7 @@ impl<'a> Call<'a> {
             topic: event.topic,
             key,
             sequence: event.sequence,
+            log_time_ns,
         })
     }
 }
@@ -124,6 +132,11 @@ impl Queue {
 
     fn data_of(&self, slot: &Slot) -> &[u8] {
         &self.data[slot.position - self.start..][..slot.head.data_bytes()]
+    }
+
+    fn bytes(&self) -> usize {
+        let data_bytes = self.slots.front().map_or(0, |first| self.start + self.data.len() - first.position);
+        self.slots.len() * StoredReply::BYTES + data_bytes
     }
 
     /// Returns the bytes that it has freed.
@@ -182,6 +195,7 @@ impl StoredReplies {
             producer: if call.has_id { ANY_PRODUCER } else { caller },
             sequence: call.sequence,
             offset,
+            log_time_ns: call.log_time_ns,
             topic_bytes: call.topic.len() as u8,
             has_key: call.key.is_some(),
             key_bytes: key.len() as u16,
@@ -193,7 +207,7 @@ impl StoredReplies {
         }
         self.insert(head, [call.topic.as_bytes(), key, reply.body]);
         if self.bytes > BYTES_MAX {
-            self.drop_oldest();
+            self.make_space(call.log_time_ns);
         }
     }
 
@@ -202,16 +216,32 @@ impl StoredReplies {
         self.bytes += head.total_bytes();
     }
 
-    fn drop_oldest(&mut self) {
-        let oldest = |id: ProducerId, queue: &Queue| Some(Reverse((queue.slots.front()?.head.offset, id)));
-        let mut fronts: BinaryHeap<_> =
-            self.queues.iter().filter_map(|(id, queue)| oldest(*id, queue)).collect();
+    fn make_space(&mut self, log_time_ns: u64) {
+        let is_unawaited = |stored: &StoredReply| {
+            stored.producer != ANY_PRODUCER && log_time_ns.saturating_sub(stored.log_time_ns) > AWAITED_NS
+        };
+        self.drop_first_if(is_unawaited);
+        // Replies with ids can be many without a fault of any caller, and are the least likely to be asked for again.
+        let rank = |id: ProducerId, queue: &Queue| {
+            (id == ANY_PRODUCER && queue.bytes() > BYTES_MAX / 4, queue.bytes(), id)
+        };
+        let mut largest: BinaryHeap<_> = self.queues.iter().map(|(id, queue)| rank(*id, queue)).collect();
         while self.bytes > BYTES_MAX - FREED_BYTES {
-            let Reverse((offset, id)) = fronts.pop().expect("the bytes belong to replies");
+            let (.., id) = largest.pop().expect("the bytes belong to replies");
             let queue = self.queues.get_mut(&id).expect("the heap has only stored producers");
-            self.bytes -= queue.drop_while(|stored| stored.offset == offset);
-            fronts.extend(oldest(id, queue));
+            let mut is_first = true;
+            self.bytes -= queue.drop_while(|_| std::mem::take(&mut is_first));
+            largest.push(rank(id, queue));
         }
+    }
+
+    /// Call this at each comparison, so that no snapshot has older replies.
+    pub(super) fn expire(&mut self, log_time_ns: u64) {
+        self.drop_first_if(|stored| log_time_ns.saturating_sub(stored.log_time_ns) > KEEP_NS);
+    }
+
+    fn drop_first_if(&mut self, is_dropped: impl Fn(&StoredReply) -> bool) {
+        self.bytes -= self.queues.values_mut().map(|queue| queue.drop_while(&is_dropped)).sum::<usize>();
         self.queues.retain(|_, queue| !queue.slots.is_empty());
     }
 
@@ -293,7 +323,14 @@ mod tests {
     /// In these tests, a call's sequence is also its offset.
     fn call(sequence: u64, first_missing: u64) -> Call<'static> {
         let first_missing = Sequence(first_missing);
-        Call { first_missing, has_id: false, topic: "orders", key: None, sequence: Sequence(sequence) }
+        Call {
+            first_missing,
+            has_id: false,
+            topic: "orders",
+            key: None,
+            sequence: Sequence(sequence),
+            log_time_ns: 0,
+        }
     }
 
     fn add(replies: &mut StoredReplies, caller: u64, call: &Call<'_>, body: &[u8]) {
@@ -325,11 +362,21 @@ mod tests {
     }
 
     #[test]
-    fn oldest_replies_go_at_the_limit() {
+    fn largest_caller_loses_its_oldest_replies() {
         let replies = &mut StoredReplies::default();
-        (1..=20).for_each(|number| add(replies, 1 + number % 2, &call(number, 1), &vec![0; 1 << 20]));
-        assert_eq!(list(replies, 1), [8, 10, 12, 14, 16, 18, 20]);
-        assert_eq!(list(replies, 2), [7, 9, 11, 13, 15, 17, 19]);
+        add(replies, 2, &call(1, 1), b"small");
+        (2..=21).for_each(|number| add(replies, 1, &call(number, 1), &vec![0; 1 << 20]));
+        assert_eq!(list(replies, 1), Vec::from_iter(8..=21));
+        assert_eq!(list(replies, 2), [1]);
+    }
+
+    #[test]
+    fn replies_go_after_an_hour() {
+        let replies = &mut StoredReplies::default();
+        add(replies, 1, &Call { has_id: true, ..call(1, 1) }, b"a");
+        add(replies, 1, &Call { log_time_ns: 1, ..call(2, 1) }, b"b");
+        replies.expire(super::KEEP_NS + 1);
+        assert_eq!(list(replies, 1), [2]);
     }
 
     #[test]

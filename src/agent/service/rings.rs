@@ -42,6 +42,8 @@ pub struct ServiceAssignment {
     /// Nobody waits for the votes of comparisons up to this entry.
     pub compares_after: LogIndex,
     pub outvote: Option<Outvote>,
+    /// The comparison at this entry needs to know whether the bytes are stable.
+    pub test_at: LogIndex,
     /// This leader's tables are full, and have applied this event. They reply with [`ServiceEvent::Rows`].
     pub full_at: Option<Offset>,
 }
@@ -60,6 +62,8 @@ pub struct AckedCalls {
     pub run: AckRun,
     /// If the run has no offsets: its calls are not after this event.
     pub last_offset: Offset,
+    /// Repeated calls must not get the replies that this entry drops.
+    pub erased_at: LogIndex,
 }
 
 /// Service to dispatcher.
@@ -150,10 +154,14 @@ pub enum ServiceEvent {
         problem: Option<String>,
     },
     Voted(Vote),
-    /// The service has saved one state as different bytes, or as other bytes than the majority.
-    UnstableBytes,
-    /// The service has dropped its state, as the assignment has asked.
-    Outvoted,
+    /// The service has tested whether it saves one state as the same bytes, or as those of the majority.
+    BytesTested {
+        is_stable: bool,
+    },
+    /// The service has dropped its state, for the majority's or for a trusted one.
+    Outvoted {
+        is_by_operator: bool,
+    },
     /// The rows of full tables. The leader accepts puts that make none of them larger.
     Rows(Box<Tables>),
     /// The service has stopped for good. The text is for the operator.

@@ -54,6 +54,8 @@ impl Program {
 
     fn to_command(&self, config: &Path) -> Command {
         let mut command = Command::new(&self.path);
+        // Its lines are printed as text, so color codes would be visible.
+        command.env("NO_COLOR", "1");
         for argument in &self.arguments {
             let parts: Vec<&OsStr> = argument.split(Self::PLACEHOLDER).map(OsStr::new).collect();
             command.arg(parts.join(config.as_os_str()));

@@ -109,6 +109,7 @@ impl Core {
         if self.outbox.acknowledge(&run, self.first_new_sequence).is_err() {
             return Answer::Unexpected;
         }
+        calls.set_share(replies.window_bytes as usize);
         for (sequence, reply) in (run.first_sequence.0..).map(Sequence).zip(replies.iter()) {
             if sequence >= self.outbox.first() {
                 calls.add(sequence, reply.kind, reply.body);

@@ -336,6 +336,13 @@ impl SharedCaller {
         self.0.close()
     }
 
+    /// Like [`close`](Self::close). Nobody will finish these started calls, so it reports their refusals.
+    #[doc(hidden)]
+    pub fn close_with_unpolled(self, sequences: impl IntoIterator<Item = u64>) -> Result<(), Error> {
+        self.0.forget_awaited(sequences);
+        self.0.close()
+    }
+
     /// See [`Publisher::uses_shared_memory`].
     #[must_use]
     pub fn uses_shared_memory(&self) -> bool {

@@ -4,7 +4,8 @@
 //! reply as an acknowledgement. Only the bodies wait here, until the program gets the acknowledgements with the same sequences.
 //!
 //! The nodes store each reply until a later call confirms it, and all callers share that space. A window of many calls would overflow it
-//! with large replies, and a failover would then lose them. So the window begins small, and grows only while the replies are small.
+//! with large replies, and a failover would then lose them. So the window begins small, and grows only while the replies fit into
+//! the share that the leader names.
 
 use std::collections::VecDeque;
 
@@ -19,7 +20,7 @@ use crate::protocol::client::{ClientMessage, Publish, ReplyKind};
 
 /// The window before the size of the replies is known.
 const WINDOW_FIRST: usize = 4;
-/// The expected bytes of the replies to all calls in flight.
+/// The most bytes that the replies to all calls in flight should have.
 const WINDOW_REPLY_BYTES: usize = 2 * (REPLY_BYTES_MAX + OVERHEAD_BYTES);
 /// About the memory that a reply needs besides its body, here and in a node.
 const OVERHEAD_BYTES: usize = 64;
@@ -41,6 +42,7 @@ pub(super) struct Calls {
     /// In order of sequence.
     bodies: VecDeque<Body>,
     held_bytes: usize,
+    share_bytes: usize,
 }
 
 impl Calls {
@@ -51,6 +53,7 @@ impl Calls {
             first_refused: None,
             bodies: VecDeque::new(),
             held_bytes: 0,
+            share_bytes: WINDOW_REPLY_BYTES,
         }
     }
 
@@ -60,6 +63,10 @@ impl Calls {
         links.check_known(link, &ClientMessage::Call { service: &self.service, publish })
     }
 
+    pub(super) fn set_share(&mut self, bytes: usize) {
+        self.share_bytes = bytes.min(WINDOW_REPLY_BYTES);
+    }
+
     /// The first reply to a call counts.
     pub(super) fn add(&mut self, sequence: Sequence, kind: ReplyKind, bytes: &[u8]) {
         let is_newest = self.bodies.back().is_none_or(|last| last.sequence < sequence);
@@ -67,7 +74,7 @@ impl Calls {
         let Err(place) = found else { return };
         self.bodies.insert(place, Body { sequence, kind, bytes: bytes.to_vec() });
         self.held_bytes += OVERHEAD_BYTES + bytes.len();
-        self.window = (self.window + 1).min(WINDOW_REPLY_BYTES / (OVERHEAD_BYTES + bytes.len())).max(1);
+        self.window = (self.window + 1).min(self.share_bytes / (OVERHEAD_BYTES + bytes.len())).max(1);
     }
 
     fn find(&self, sequence: Sequence) -> Result<usize, usize> {
@@ -161,7 +168,10 @@ mod tests {
         assert_eq!(calls.window, WINDOW_FIRST + 1000);
         calls.add(Sequence(1001), ReplyKind::Replied, &vec![0; REPLY_BYTES_MAX]);
         assert_eq!(calls.window, 2);
-        calls.drop_before(Sequence(1002));
+        calls.set_share(100);
+        calls.add(Sequence(1002), ReplyKind::Replied, b"small");
+        assert_eq!(calls.window, 1);
+        calls.drop_before(Sequence(1003));
         assert_eq!(calls.held_bytes, 0);
     }
 

@@ -210,6 +210,14 @@ impl SharedPublisher {
         self.send_timed(event, Timing::Later(&due))
     }
 
+    pub(super) fn forget_awaited(&self, sequences: impl IntoIterator<Item = u64>) {
+        if let Ok(mut engine) = self.0.lock() {
+            sequences
+                .into_iter()
+                .for_each(|sequence| engine.queue.requests.forget_awaited(Sequence(sequence)));
+        }
+    }
+
     /// Waits until every event that was sent before this call is acknowledged, also those of other threads.
     ///
     /// # Errors

@@ -66,6 +66,20 @@ wire_enum! {
     }
 }
 
+impl AckRun {
+    /// Whether one run can stand for both, because their sequences and offsets are contiguous.
+    pub fn is_continued_by(&self, next: &Self) -> bool {
+        let count = u64::from(self.count);
+        // Offset zero means that the run has no known offsets. Such a run joins only another run without offsets.
+        let next_offset =
+            if self.first_offset == Offset::ZERO { Offset::ZERO } else { self.first_offset.plus(count) };
+        self.producer_id == next.producer_id
+            && self.kind == next.kind
+            && self.first_sequence.plus(count) == next.first_sequence
+            && next_offset == next.first_offset
+    }
+}
+
 impl AckKind {
     /// Whether a caller gets the service's reply in place of this acknowledgement.
     pub const fn has_reply(self) -> bool {

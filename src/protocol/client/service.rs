@@ -52,6 +52,8 @@ impl<'a> ReplyView<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replies<'a> {
     pub run: AckRun,
+    /// The caller's share of the space for stored replies.
+    pub window_bytes: u32,
     /// An encoded [`ReplyView`] for each call of the run.
     pub bytes: &'a [u8],
 }
@@ -73,16 +75,22 @@ impl<'a> Replies<'a> {
 impl<'a> Field<'a> for Replies<'a> {
     fn put(&self, out: &mut impl ByteWriter) {
         WireItem::put(&self.run, out);
+        out.put_u32(self.window_bytes);
         out.put(self.bytes);
     }
 
     fn read(f: &mut Fields<'a>, name: &'static str) -> Result<Self, ProtocolError> {
         let run =
             <AckRun as WireItem>::read(f.take(name, AckRun::BYTES)?).ok_or_else(|| f.bad_field("run", 0))?;
+        let window_bytes = f.u32("window_bytes")?;
         let bytes = f.rest();
         let mut reader = ByteReader::new(bytes);
         let is_whole = (0..run.count).all(|_| ReplyView::parse(&mut reader).is_some()) && reader.left() == 0;
-        if is_whole { Ok(Self { run, bytes }) } else { Err(f.bad_field("count", run.count.into())) }
+        if is_whole {
+            Ok(Self { run, window_bytes, bytes })
+        } else {
+            Err(f.bad_field("count", run.count.into()))
+        }
     }
 }
 

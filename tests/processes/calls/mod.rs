@@ -139,6 +139,41 @@ fn repeated_call_gets_the_same_reply_until_its_erasure() {
 }
 
 #[test]
+fn slow_service_serves_no_erased_reply() {
+    let cluster = start_desk(1, |_| ());
+    let order = "call desk secret --topic orders --key ada --id ada";
+    command(&cluster, order).expect_code(0);
+    let file = cluster.path("continue");
+    let client = connect(&cluster);
+    client.anonymous_publisher().unwrap().publish(Event::new("wait", file.to_str().unwrap())).unwrap();
+    command(&cluster, "topic erase orders --key ada --yes").expect_code(0);
+    let commit = || cluster.status()[0]["commit_index"].as_u64().unwrap();
+    let before = commit();
+    std::thread::scope(|scope| {
+        let repeated = scope.spawn(|| command(&cluster, order));
+        // One entry opens its producer, and the next one uses up its sequence.
+        wait_for("the repetition", || (repeated.is_finished() || commit() >= before + 2).then_some(()));
+        std::fs::write(&file, "").unwrap();
+        repeated.join().unwrap().expect_code(1).expect_line("its reply is no longer stored");
+    });
+}
+
+#[test]
+fn erased_reply_leaves_a_quiet_cluster() {
+    let cluster = start_desk(1, |settings| settings.log.retention_age_ns = Some(1_000_000_000));
+    command(&cluster, "call desk secret --topic orders --key ada --id ada").expect_code(0);
+    command(&cluster, "service snapshot").expect_code(0);
+    command(&cluster, "topic erase orders --key ada --yes");
+    let is_gone = || command(&cluster, "topic erase orders --key ada --json").json()["is_gone"] == true;
+    wait_for("the last copy", || is_gone().then_some(()));
+    let mut search = std::process::Command::new("grep");
+    assert_eq!(
+        search.args(["-r", "1 secret"]).arg(&cluster.nodes[0].data_dir).output().unwrap().status.code(),
+        Some(1)
+    );
+}
+
+#[test]
 fn repeated_sequences_need_the_same_calls() {
     let cluster = start_desk(1, |_| ());
     let client = connect(&cluster);

@@ -7,7 +7,6 @@ use clap::Args;
 use serde_json::json;
 
 use super::shared::{list_names, to_time};
-use crate::Cluster;
 use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::base::text::shown;
@@ -17,9 +16,10 @@ use crate::cli::health::counter;
 use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::cli::terminal::output;
 use crate::client::ArchiveState;
-use crate::entry::{Erasure, HIDING_SINCE, validate_topic};
+use crate::entry::{ERASURES_TOPIC, Erasure, HIDING_SINCE, validate_topic};
 use crate::metrics::names;
 use crate::ops::erase::{self, Found, Rows, Target};
+use crate::{Cluster, Error, Event};
 
 /// A retry must not bring an erased event back. But a user who erases a faulty import expects that a second import stores it again.
 const STAY_DUPLICATES: &str =
@@ -89,6 +89,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     }
     if is_repeated || may_have_copies || !found.is_empty() {
         erase::erase(cluster, target, found.linked.clone())?;
+        follow_with_event(cluster, target)?;
     }
     if found.is_empty() && !is_repeated {
         return Err(explain_no_event(topic, may_have_copies));
@@ -250,4 +251,16 @@ fn explain_wait(state: &ArchiveState, erasure: &Erasure, holders: &[u16]) -> Str
         format!("The nodes {holders:?} have not reported yet that the bytes are gone")
     };
     format!("{wait}. Run this command without --yes to see whether they are gone")
+}
+
+/// A service's snapshots can have erased replies, and retention deletes a snapshot only together with a later event. In a quiet cluster,
+/// the erasure would thus never be complete.
+fn follow_with_event(cluster: &Cluster, target: Target<'_>) -> Result<(), Error> {
+    if counter(&cluster.leader_status()?, names::SERVICE_SAVED_AT) > 0
+        && let Some(erasure) = target.find_erasure(&cluster.archive_state()?)
+        && cluster.last_offset()? < Some(erasure.before.0)
+    {
+        cluster.anonymous_publisher()?.publish(Event::new(ERASURES_TOPIC, ""))?;
+    }
+    Ok(())
 }

@@ -194,9 +194,12 @@ impl Caller {
         }
     }
 
-    /// Waits until every call is answered, and closes the caller, also after an error.
+    /// Waits until every call is answered, and closes the caller, also after an error. Raises `IdReused`
+    /// for a call that is not stored, unless `poll` has.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.take().map_or(Ok(()), |caller| call(py, || caller.close()))
+        let Some(caller) = self.take() else { return Ok(()) };
+        let unpolled = std::mem::take(&mut self.lock().sent);
+        call(py, || caller.close_with_unpolled(unpolled))
     }
 
     /// The calls of `send` whose results `poll` has not returned yet.

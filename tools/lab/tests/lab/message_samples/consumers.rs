@@ -35,6 +35,7 @@ const REPLIES: Replies<'_> = Replies {
         count: 1,
         kind: AckKind::Written,
     },
+    window_bytes: 8 << 20,
     bytes: b"\x01\x02\0\0\0ok",
 };
 
