@@ -91,7 +91,7 @@ fn run_node<D: Disk>(
     policy: InlinePolicy,
     service: Option<InlineService>,
 ) {
-    let mut service = service.map(|service| shared.run_service(OsClock.now_ns(), || service.start()));
+    let mut service = service.map(|service| shared.run_watched(OsClock.now_ns(), || service.start()));
     commands.claim();
     shared.with_agents(|runner| runner.claim_agents());
     let has_entries_in_tail = Cell::new(false);
@@ -118,7 +118,7 @@ fn run_node<D: Disk>(
         // The service goes first, because a write can include a flush.
         if let Some(service) = service.as_mut().filter(|_| is_step_due) {
             let now_ns = OsClock.now_ns();
-            shared.run_service(now_ns, || service.step(now_ns));
+            shared.run_watched(now_ns, || service.step(now_ns));
         }
         if !is_write_due {
             continue;

@@ -62,8 +62,8 @@ impl<A, W> Takeover<A, W> {
         Self { has_service: true, ..self }
     }
 
-    /// For `node`, outside of [`Self::with_agents`].
-    pub(super) fn run_service<T>(&self, now_ns: u64, step: impl FnOnce() -> T) -> T {
+    /// For `node`, outside of [`Self::with_agents`]: runs a step that may hang.
+    pub(super) fn run_watched<T>(&self, now_ns: u64, step: impl FnOnce() -> T) -> T {
         self.writing_since_ns.store(now_ns, Ordering::Relaxed);
         let result = step();
         self.writing_since_ns.store(NOT_WRITING, Ordering::Relaxed);
@@ -101,10 +101,11 @@ impl<A, W> Takeover<A, W> {
             watched.wanted_until_ns = now_ns.saturating_add(self.watch_ns);
             // Without the timer, nobody would notice a hanging write. Then `log-writer` is woken to write, and starts its timer.
             if watched.is_watched {
-                self.writing_since_ns.store(now_ns, Ordering::Relaxed);
-                let has_left_work = write(&mut watched.writer);
-                drop(watched);
-                self.writing_since_ns.store(NOT_WRITING, Ordering::Relaxed);
+                let has_left_work = self.run_watched(now_ns, move || {
+                    let has_left_work = write(&mut watched.writer);
+                    drop(watched);
+                    has_left_work
+                });
                 // After a takeover, `log-writer` may sleep with the agents. It must wake up to release them.
                 self.wake_agents.notify();
                 if !has_left_work {
