@@ -32,6 +32,8 @@ const STALLED_SLEEP_NS: u64 = NS_PER_MS;
 const ALL_AGENTS_EVERY_NS: u64 = NS_PER_MS;
 /// The maximum number of passes in a turn. Under load, the agents could otherwise notify each other for ever, without a poll.
 const PASSES_MAX: usize = 3;
+/// A call ends two runs. Without a limit, no socket would be read while each turn ends the run.
+const SKIPPED_POLLS_MAX: u8 = 2;
 const EVENTS_MAX: usize = 256;
 /// No agent has the slot of this token.
 const WAKER: mio::Token = mio::Token(usize::MAX);
@@ -68,8 +70,8 @@ pub(super) struct Runner {
     now_ns: u64,
     /// When all agents must run next. No agent has an earlier deadline, except those that are busy.
     all_due_ns: u64,
-    /// The last run ended without a poll after its last turn.
-    has_skipped_poll: bool,
+    /// This many runs in a row have ended without a poll after their last turn.
+    skipped_polls: u8,
 }
 
 /// Decides after each pass whether to end the run, for example so that `node` can write entries (`shared.rs`). Its argument says how
@@ -91,7 +93,7 @@ impl Runner {
             control,
             now_ns: 0,
             all_due_ns: 0,
-            has_skipped_poll: false,
+            skipped_polls: 0,
         })
     }
 
@@ -212,11 +214,11 @@ struct Run<'a> {
 impl Run<'_> {
     fn step(&mut self) -> io::Result<()> {
         let has_worked = self.turn(Pass::Busy);
-        // The caller ends a run to write entries, and that write should not wait for a poll. But the poll is never skipped twice in a row,
-        // or no socket would be read while each turn ends the run.
-        self.runner.has_skipped_poll = self.has_ended && !self.runner.has_skipped_poll;
+        // The caller ends a run to write entries or to run the service, and neither should wait for a poll.
+        let skips_poll = self.has_ended && self.runner.skipped_polls < SKIPPED_POLLS_MAX;
+        self.runner.skipped_polls = if skips_poll { self.runner.skipped_polls + 1 } else { 0 };
         if self.has_ended {
-            return if self.runner.has_skipped_poll { Ok(()) } else { self.runner.poll_sockets() };
+            return if skips_poll { Ok(()) } else { self.runner.poll_sockets() };
         }
         match self.runner.idle.next_step(self.runner.now_ns) {
             Step::Again if has_worked => {}

@@ -24,6 +24,10 @@ impl Callers {
         Self { ring, ..Self::default() }
     }
 
+    pub const fn has_service(&self) -> bool {
+        self.ring.is_some()
+    }
+
     pub fn add(&mut self, connection: ConnectionId) {
         self.connections.insert(connection);
     }

@@ -79,7 +79,8 @@ impl<C: Clock> Batcher<C> {
         if is_committed && has_events(last.index) && self.publishing.has_only_publishers(last.index) {
             // Delivery answers queries for the end of the log, so it learns of the commit before any client does.
             self.cx.rings.terms.follow(self.cx.raft.log(), last.index);
-            if self.has_subscribers() {
+            // A service counts as a subscriber, but doesn't need delivery.
+            if self.cx.rings.subscribers.open() > usize::from(self.cx.callers.has_service()) {
                 self.deliver(last.index);
             }
             self.cx.rings.commit_tail.set_committed(last.index.0, last.last_offset().0);
