@@ -149,7 +149,8 @@ impl ServiceRunner {
 
     /// Tests the bytes if the batcher asks for that, and drops a state that is outvoted or no longer trusted.
     pub(super) fn follow_comparisons(&mut self) -> Result<(), End> {
-        let (Some(assignment), Some(running)) = (&self.assignment, &self.running) else { return Ok(()) };
+        let Some(assignment) = &self.assignment else { return Ok(()) };
+        let Some(running) = &self.running else { return Ok(()) };
         let ServiceAssignment { saved, proof, outvote, test_at, .. } = *assignment;
         let next_offset = running.next_offset;
         if let Some(index) = running.distrusted_at.filter(|index| replaces_outvoted(&saved, proof, *index)) {

@@ -187,7 +187,9 @@ impl Services {
         let now_ns = view.cx.now_ns;
         let is_awaited = |(node, report): &(NodeId, &ServiceReport)| {
             let vote = self.vote_of(*node, view);
-            let will_vote = report.index <= round.index || is_busy((*node, report));
+            // Only a service that has started meanwhile passes the entry without a vote. A report can overtake the vote.
+            let has_earlier_vote = vote.index > LogIndex::ZERO && vote.index < round.index;
+            let will_vote = has_earlier_vote || report.index <= round.index || is_busy((*node, report));
             // A node that differs either drops its state, or reports that its bytes prove nothing.
             let must_react = match verdict {
                 Verdict::Majority(checksum) => checksum.matches(&vote) == Some(false),

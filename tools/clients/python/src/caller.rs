@@ -194,8 +194,7 @@ impl Caller {
         }
     }
 
-    /// Waits until every call is answered, and closes the caller, also after an error. Raises `IdReused`
-    /// for a call that is not stored, unless `poll` has.
+    /// Waits until every call is answered, and closes the caller, also after an error.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         let Some(caller) = self.take() else { return Ok(()) };
         let unpolled = std::mem::take(&mut self.lock().sent);
