@@ -147,7 +147,7 @@ impl ServiceRunner {
         1
     }
 
-    /// Tests the bytes if the batcher asks for that, and drops a state that is outvoted or no longer trusted.
+    /// Tests the bytes if the batcher asks for that. Drops a state that is outvoted, or that a trusted snapshot replaces.
     pub(super) fn follow_comparisons(&mut self) -> Result<(), End> {
         let Some(assignment) = &self.assignment else { return Ok(()) };
         let Some(running) = &self.running else { return Ok(()) };

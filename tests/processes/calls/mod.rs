@@ -134,7 +134,7 @@ fn repeated_call_gets_the_same_reply_until_its_erasure() {
     assert_eq!(command(&cluster, &order("ada")).json(), reply("1 ada-order", 1, true));
 
     command(&cluster, "topic erase orders --key ada --yes").expect_code(0);
-    command(&cluster, &order("ada")).expect_code(1).expect_line("its reply is no longer stored");
+    command(&cluster, &order("ada")).expect_code(1).expect_line("the call was applied once");
     assert_eq!(command(&cluster, &order("ben")).json(), reply("2 ben-order", 2, true));
 }
 

@@ -131,7 +131,9 @@ impl Save {
         !part.is_last()
     }
 
-    /// Returns the parts to send now. `None`: the snapshot has failed or lacks its outputs, its service is deleted, or the log has one that is at least as new.
+    /// Returns the parts to send now.
+    ///
+    /// `None`: the snapshot has failed, its service is deleted, or the log has one that is at least as new.
     pub(super) fn take_due(
         &mut self,
         stored: Option<StoredService<'_>>,
@@ -159,8 +161,8 @@ impl Save {
             && self.pieces.is_none()
             && now_ns >= *self.waiting_since_ns.get_or_insert(now_ns) + OUTPUTS_WAIT_NS
         {
-            tracing::warn!(
-                "giving up a snapshot, because the log lacks outputs that this node's service has computed"
+            tracing::error!(
+                "a snapshot has failed, because the log lacks outputs that this node's service has computed"
             );
             return None;
         }
