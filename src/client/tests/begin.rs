@@ -219,7 +219,8 @@ fn count_wakes(consumer: &mut Consumer, mut wait: impl FnMut(&mut Consumer)) -> 
 #[test]
 fn program_sleeps_until_the_next_attempt() {
     let cluster = FakeCluster::start(1);
-    fill(&cluster, 30, 60);
+    // Each entry can arrive by itself, and wake the program.
+    fill(&cluster, 6, 300);
     let mut consumer = open(&cluster).unwrap();
     let mut most = 0;
     for _ in 0..3 {
@@ -231,7 +232,6 @@ fn program_sleeps_until_the_next_attempt() {
             }
         }));
     }
-    // Some received messages wake it too.
     assert!(most < 30, "{most}");
 }
 
