@@ -8,7 +8,7 @@
 //! The cluster can forget a producer. Opening it again restarts its sequences, which would store written events twice. So that is allowed
 //! only while no event can be in the log (`may_reopen`). The reactions also update the publisher's first sequences and its timeout.
 
-use super::core::{Core, Identity};
+use super::core::{Core, Identity, Refusal};
 use crate::base::ids::Sequence;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links, SentRequest};
@@ -100,14 +100,18 @@ impl Core {
         self.take_answers(links)
     }
 
-    pub(super) fn on_replies(&mut self, links: &Links, replies: &Replies<'_>) -> Answer<'static> {
+    pub(super) fn on_replies(
+        &mut self,
+        links: &Links,
+        replies: &Replies<'_>,
+    ) -> Result<Answer<'static>, Error> {
         let run = replies.run;
-        let Some(calls) = &mut self.calls else { return Answer::Unexpected };
+        let Some(calls) = &mut self.calls else { return Ok(Answer::Unexpected) };
         if self.identity.is_none_or(|identity| identity.producer_id != run.producer_id) {
-            return Answer::Nothing;
+            return Ok(Answer::Nothing);
         }
         if self.outbox.acknowledge(&run, self.first_new_sequence).is_err() {
-            return Answer::Unexpected;
+            return Ok(Answer::Unexpected);
         }
         calls.set_share(replies.window_bytes as usize);
         for (sequence, reply) in (run.first_sequence.0..).map(Sequence).zip(replies.iter()) {
@@ -117,7 +121,17 @@ impl Core {
         }
         let answer = self.take_answers(links);
         self.was_interrupted &= !self.outbox.is_empty();
-        answer
+        self.end_if_refused(answer)
+    }
+
+    /// Ends a caller whose oldest call in flight is refused.
+    #[inline]
+    pub(super) fn end_if_refused(&mut self, answer: Answer<'static>) -> Result<Answer<'static>, Error> {
+        let first = self.outbox.first();
+        let due =
+            self.calls.as_mut().and_then(|calls| calls.early_refusal.take_if(|it| it.sequence <= first));
+        self.was_refused |= due.is_some();
+        due.map_or(Ok(answer), |refusal| Err(refusal.error))
     }
 
     /// Removes the answered events from the outbox.
@@ -142,6 +156,10 @@ impl Core {
         refusal: &PublishError<'a>,
     ) -> Result<Answer<'a>, Error> {
         if self.identity.is_none_or(|identity| identity.producer_id != refusal.producer_id) {
+            return Ok(Answer::Nothing);
+        }
+        // The calls after a refused one leave a gap, and are refused for that.
+        if self.calls.as_ref().is_some_and(|calls| calls.early_refusal.is_some()) {
             return Ok(Answer::Nothing);
         }
         // The refusal of a call can overtake the replies to earlier calls, which are written.
@@ -190,14 +208,14 @@ impl Core {
                 Error::Refused { server: links.address_of(link), text: refusal.text.to_owned() }
             }
         };
-        if let Some(calls) = &mut self.calls
-            && matches!(
-                refusal.code,
-                PublishErrorCode::NoService | PublishErrorCode::NotAllowed | PublishErrorCode::NeedsUpgrade
-            )
-        {
+        let Some(calls) = &mut self.calls else { return Err(error) };
+        if matches!(
+            refusal.code,
+            PublishErrorCode::NoService | PublishErrorCode::NotAllowed | PublishErrorCode::NeedsUpgrade
+        ) {
             calls.first_refused = Some(refusal.sequence).filter(|first| *first != Sequence::ZERO);
         }
-        Err(error)
+        calls.early_refusal = Some(Refusal { sequence: refusal.sequence, error });
+        self.end_if_refused(Answer::Nothing)
     }
 }

@@ -9,6 +9,7 @@
 
 use std::collections::VecDeque;
 
+use super::core::Refusal;
 use super::event::{Ack, Event, Reply};
 use super::outbox::Outbox;
 use crate::base::ids::{Epoch, ProducerId, Sequence};
@@ -39,6 +40,8 @@ pub(super) struct Calls {
     pub(super) window: usize,
     /// A node has refused this call for good, and with it all later ones.
     pub(super) first_refused: Option<Sequence>,
+    /// A final refusal that has overtaken the replies to earlier calls. It ends the caller once those have arrived.
+    pub(super) early_refusal: Option<Refusal>,
     /// In order of sequence.
     bodies: VecDeque<Body>,
     held_bytes: usize,
@@ -51,6 +54,7 @@ impl Calls {
             service: service.to_owned(),
             window: WINDOW_FIRST,
             first_refused: None,
+            early_refusal: None,
             bodies: VecDeque::new(),
             held_bytes: 0,
             share_bytes: WINDOW_REPLY_BYTES,

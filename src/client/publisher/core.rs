@@ -372,6 +372,9 @@ impl Requests for Core {
         self.was_interrupted = self.may_have_written();
         self.open_request = None;
         self.outbox.rewind();
+        if let Some(calls) = &mut self.calls {
+            calls.early_refusal = None;
+        }
     }
 
     fn refusal(&self) -> Option<Error> {
@@ -402,8 +405,11 @@ impl Requests for Core {
                 Ok(Answer::Nothing)
             }
             ServerMessage::RequestError { code, text, .. } => self.on_open_error(links, link, *code, text),
-            ServerMessage::PublishAck(ack) => Ok(self.on_ack(links, link, ack)),
-            ServerMessage::Replies(replies) => Ok(self.on_replies(links, replies)),
+            ServerMessage::PublishAck(ack) => {
+                let answer = self.on_ack(links, link, ack);
+                self.end_if_refused(answer)
+            }
+            ServerMessage::Replies(replies) => self.on_replies(links, replies),
             ServerMessage::PublishError(error) => self.on_publish_error(links, link, error),
             _ => Ok(Answer::Unexpected),
         }
