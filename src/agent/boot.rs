@@ -247,7 +247,10 @@ pub fn boot_with<D: Disk + Clone>(
         .ok_or_else(|| unusable("the first entry of the log is not a configuration"))?;
     check_term(&recovered, data_dir)?;
 
-    let durability = configurations.newest().durability;
+    // A node that joins a restored cluster first receives the configurations of the old one, whose durability can differ.
+    let newest = configurations.newest();
+    let is_of_old_cluster = !newest.cluster_id.has_same_origin(recovered.identity.cluster_id);
+    let durability = joining.filter(|_| is_of_old_cluster).unwrap_or(newest).durability;
     if accept_loss && durability == Durability::Memory {
         // This precedes the write of the hard state, so that a crash between the two leaves the node recovering.
         store.lower_commit_hints()?;
@@ -280,8 +283,9 @@ pub fn boot_with<D: Disk + Clone>(
     }
     let cut = recovered.report.cut.as_ref().map(ToString::to_string);
     let identity = recovered.identity;
-    let start = build_batcher_start(recovered, rebuild, configurations, store.disk_progress(), nonce)
-        .map_err(|what| unusable(&what))?;
+    let start =
+        build_batcher_start(recovered, rebuild, configurations, durability, store.disk_progress(), nonce)
+            .map_err(|what| unusable(&what))?;
     Ok(Booted { identity, store, start, cut, discarded_tail, nonce })
 }
 
@@ -391,6 +395,7 @@ fn build_batcher_start(
     recovered: Recovered,
     rebuild: Rebuild,
     configurations: InForce<Configuration>,
+    durability: Durability,
     disk_progress: DiskProgress,
     random: u64,
 ) -> Result<BatcherStart, String> {
@@ -414,6 +419,7 @@ fn build_batcher_start(
     Ok(BatcherStart {
         restored: Restored { hard_state, memberships, log: runs, commit_hint: recovered.commit_hint },
         configurations,
+        durability,
         hard_state: recovered.hard_state,
         committed_configuration: rebuild
             .configuration_entry

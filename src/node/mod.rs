@@ -470,6 +470,7 @@ fn conductor_settings(
         group: GROUP,
         cluster_version_max: settings.cluster_version_max,
         listed: settings.addresses(),
+        durability: settings.log.durability,
         configuration,
         configuration_index,
         committed: Vec::new(),
@@ -498,7 +499,6 @@ fn node_parts<D: Disk>(
     let identity = opened.identity;
     let seed = seed(&identity);
     let configuration = opened.start.configurations.newest().clone();
-    let durability = configuration.durability;
     let index = opened.start.configurations.index();
     let conductor = conductor_settings(
         settings,
@@ -531,7 +531,6 @@ fn node_parts<D: Disk>(
         batcher,
         conductor,
         pins: opened.start.hard_state.pins.clone(),
-        durability,
         services,
         store: opened.store,
         start: opened.start,

@@ -63,7 +63,6 @@ pub struct NodeParts<D: Disk> {
     pub conductor: ConductorSettings,
     pub pins: Pins,
     pub store: LogStore<D>,
-    pub durability: Durability,
     /// The index is the kind of service.
     pub services: [Option<ServiceThread>; 2],
     pub listeners: Listeners,
@@ -448,7 +447,7 @@ fn place_common_agents<D: Disk + 'static>(
     let server_info = ServerInfo {
         node_id: conductor.node_id,
         group,
-        durability: conductor.configuration.durability,
+        durability: conductor.durability,
         access: conductor.access.clone(),
     };
 
@@ -534,6 +533,7 @@ fn place_agents<D: Disk + Clone + 'static>(
     counters: &Counters,
 ) -> io::Result<()> {
     let NodeParts { conductor, pins, listeners, batcher, start, .. } = parts;
+    let durability = start.durability;
     let control = &threads.control;
     let StartedServices { of_batcher: services, of_reader: reads, replies, inline } =
         start_services(&parts.services, batcher.node_id, &rings.batcher.commit_tail, plan, threads)?;
@@ -545,7 +545,6 @@ fn place_agents<D: Disk + Clone + 'static>(
         })?;
 
     let mut store = parts.store;
-    let durability = parts.durability;
     let mut limits = ListLimits::default();
     // The reader and the thread `sync` may share a core with a spinning thread, so both work in short steps.
     if threads.settings.idle != IdleStrategy::Park {

@@ -102,7 +102,7 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn stop_for_lost_commit(&self, leader: NodeId, index: LogIndex) {
         let id = self.cx.settings.node_id;
         let commit = self.cx.raft.commit_index();
-        let remedy = match self.members.configurations().newest().durability {
+        let remedy = match self.durability {
             Durability::Memory => {
                 "a loss was accepted (--accept-loss), so the cluster has less than this node: save what is worth keeping \
                  (tercet log dump --json), then start this node once with --accept-loss; if it stops like this again, keep this data \

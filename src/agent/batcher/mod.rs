@@ -119,6 +119,7 @@ pub struct Batcher<C> {
     last_turn: Turn,
     /// The last entry that was passed to delivery.
     delivered: LogIndex,
+    durability: Durability,
     has_allowed_mapped_tail: bool,
     /// When clients learn that there is no leader, unless one is elected before.
     announcement_due_ns: Option<u64>,
@@ -278,7 +279,7 @@ impl<C: Clock> Batcher<C> {
     fn allow_mapped_tail(&mut self) {
         let configurations = self.members.configurations();
         if !self.has_allowed_mapped_tail
-            && configurations.newest().durability == Durability::Memory
+            && self.durability == Durability::Memory
             && configurations.newest().cluster_version >= MAPPED_TAIL_SINCE
             && configurations.index() <= self.cx.log.applied().index
         {
@@ -292,7 +293,7 @@ impl<C: Clock> Batcher<C> {
         if generation == self.cx.raft.log_generation() {
             self.cx.log.set_written(written, flushed);
         }
-        let stable = match self.members.configurations().newest().durability {
+        let stable = match self.durability {
             Durability::Disk => flushed,
             Durability::Memory => written,
         };

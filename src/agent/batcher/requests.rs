@@ -271,7 +271,7 @@ impl<C: Clock> Batcher<C> {
             producers: self.publishing.producers().count() as u32,
             producers_checksum: self.publishing.producers().checksum(),
             peers: self.peer_statuses(),
-            durability: self.members.configurations().newest().durability,
+            durability: self.durability,
             uptime_ms: self.cx.now_ns.saturating_sub(self.cx.started_ns) / NS_PER_MS,
             version: self.cx.settings.version,
             counters: Vec::new(),

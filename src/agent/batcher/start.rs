@@ -26,7 +26,7 @@ use crate::agent::rings::control::Control;
 use crate::base::clock::Clock;
 use crate::base::ids::{Offset, Term};
 use crate::base::service::ServiceKind;
-use crate::entry::{Configuration, Entry, LogStart};
+use crate::entry::{Configuration, Durability, Entry, LogStart};
 use crate::log::{DiskProgress, SegmentStart, StoredHardState};
 use crate::metrics::Counters;
 use crate::raft::{InForce, Raft, RaftConfig, Restored};
@@ -38,6 +38,8 @@ pub struct BatcherStart {
     pub restored: Restored,
     /// The newest configuration in the log, and those that a truncation could restore.
     pub configurations: InForce<Configuration>,
+    /// That of this cluster. A configuration from before a restore can have another one.
+    pub durability: Durability,
     /// The entry with the oldest of these configurations.
     pub committed_configuration: Entry,
     pub log_start: LogStart,
@@ -131,6 +133,7 @@ impl<C: Clock> Batcher<C> {
             was_leader: false,
             last_turn: super::Turn::Whole,
             delivered: start.applied.index,
+            durability: start.durability,
             has_allowed_mapped_tail: false,
             announcement_due_ns: None,
             transfer: LeadershipTransfer::default(),

@@ -47,7 +47,7 @@ pub(super) fn check_peer(
         cluster_id: settings.cluster_id,
         node_id: settings.node_id,
         group: settings.group,
-        durability: settings.configuration.durability,
+        durability: settings.durability,
         cluster_version: settings.configuration.cluster_version,
     };
     let known = known_peer(settings, pins, hello.from);
@@ -126,7 +126,7 @@ fn refusal_text(settings: &ConductorSettings, hello: &PeerHello, code: RefuseCod
         ),
         RefuseCode::DurabilityMismatch => format!(
             "the cluster's durability is '{0}'; set log.durability to '{0}' on node {from}",
-            settings.configuration.durability.as_str()
+            settings.durability.as_str()
         ),
         RefuseCode::ClusterVersionMismatch => {
             let version = settings.configuration.cluster_version.max(hello.cluster_version);

@@ -192,7 +192,7 @@ impl<N: Net> Conductor<N> {
             incarnation: settings.incarnation,
             start: settings.start,
             group: settings.group,
-            durability: settings.configuration.durability,
+            durability: settings.durability,
             cluster_version: settings.configuration.cluster_version,
             configuration_index: settings.configuration_index,
         };

@@ -37,7 +37,7 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartId};
 use crate::base::net::{Net, Readiness, Token};
 use crate::base::prng::Prng;
-use crate::entry::{Configuration, Member, MemberAddresses};
+use crate::entry::{Configuration, Durability, Member, MemberAddresses};
 use crate::log::KnownAddresses;
 use crate::metrics::{Counters, names};
 
@@ -59,6 +59,7 @@ pub struct ConductorSettings {
     pub cluster_version_max: u32,
     /// The addresses in the settings file. They win over those in the log.
     pub listed: BTreeMap<NodeId, MemberAddresses>,
+    pub durability: Durability,
     /// The cluster's configuration at the start. The batcher sends changes.
     pub configuration: Configuration,
     pub configuration_index: LogIndex,

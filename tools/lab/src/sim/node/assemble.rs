@@ -58,6 +58,7 @@ impl Site<'_> {
             group: GROUP,
             cluster_version_max: self.cluster_version_max,
             listed: self.addresses(),
+            durability: self.shape.durability,
             configuration: known.clone(),
             configuration_index: index,
             committed: Vec::new(),
@@ -109,7 +110,7 @@ impl Site<'_> {
         let server_info = ServerInfo {
             node_id: self.id,
             group: GROUP,
-            durability: conductor.configuration.durability,
+            durability: conductor.durability,
             access: conductor.access.clone(),
         };
         let listeners = self.net(CONDUCTOR);
@@ -156,7 +157,7 @@ impl Site<'_> {
         let mut conductor =
             self.conductor_settings(booted.start.hard_state.start, (known.index(), known.newest()));
         conductor.seed = booted.nonce;
-        let durability = conductor.configuration.durability;
+        let durability = conductor.durability;
         let pins = booted.start.hard_state.pins.clone();
         let mut replies = None;
         let running = self.assemble(conductor, pins, |batcher, mut writer, mut reader, control, counters| {

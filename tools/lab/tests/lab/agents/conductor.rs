@@ -33,6 +33,7 @@ fn conductor() -> (Conductor<PipeNet>, Backlog) {
         group: GroupId(0),
         cluster_version_max: tercet::entry::CLUSTER_VERSION_MAX,
         listed: BTreeMap::new(),
+        durability: tercet::Durability::Disk,
         configuration: configuration(1),
         configuration_index: LogIndex::ZERO,
         committed: Vec::new(),

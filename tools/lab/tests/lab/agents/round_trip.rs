@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use tercet::agent::Agent;
 use tercet::agent::batcher::{Batcher, BatcherLimits};
-use tercet::agent::boot::boot;
+use tercet::agent::boot::{boot, boot_with};
 use tercet::agent::dispatcher::{Dispatcher, DispatcherLimits};
 use tercet::agent::log_writer::LogWriter;
 use tercet::agent::rings::commands::NewClient;
@@ -246,6 +246,15 @@ fn lost_tail_counts_as_lost_cache() {
         let (_, recovered) = LogStore::open(disk, data_dir(), options(), &mut |_, _| ()).unwrap();
         assert_eq!((recovered.next_offset, recovered.has_cache), (Offset(1), Some(false)));
     }
+}
+
+#[test]
+fn joining_node_ignores_durability_before_a_restore() {
+    let old =
+        Configuration { cluster_id: ClusterId(7 << 64), durability: Durability::Memory, ..configuration(1) };
+    let disk = formatted_with(1, &encode_configuration(&context_after(None, 0), &old).unwrap());
+    let booted = boot_with(disk, data_dir(), options(), false, Some(&configuration(1))).unwrap();
+    assert_eq!(booted.start.durability, Durability::Disk);
 }
 
 #[test]
