@@ -149,6 +149,10 @@ impl<F: DiskFile> Checkpoints<F> {
         self.stage.is_some()
     }
 
+    pub const fn is_requested(&self) -> bool {
+        matches!(self.stage, Some(Stage::Requested(_)))
+    }
+
     pub const fn is_writing(&self) -> bool {
         matches!(self.stage, Some(Stage::Writing { .. }))
     }

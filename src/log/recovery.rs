@@ -136,7 +136,8 @@ pub(super) struct LogDirectory<'a, D> {
     pub repair: bool,
     /// Whether only entries in a checkpoint count as committed.
     pub ignores_commit_hints: bool,
-    pub reads_mapped_tail: bool,
+    /// Whether the mapped tail, and a segment that is still called `spare`, are left out.
+    pub reads_only_named_segments: bool,
 }
 
 impl<'a, D: Disk> LogDirectory<'a, D> {
@@ -151,7 +152,7 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
             group,
             repair: false,
             ignores_commit_hints: false,
-            reads_mapped_tail: true,
+            reads_only_named_segments: false,
         }
     }
 
@@ -163,7 +164,14 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
         visitor: &mut dyn RecoveryVisitor,
     ) -> Result<Survey<D::File>, LogError> {
         let mut report = RecoveryReport::default();
-        let set = self.open_set(&mut report)?;
+        let mut set = self.open_set(&mut report)?;
+        // A start has already renamed that segment.
+        if !self.repair
+            && !self.reads_only_named_segments
+            && let Some(unnamed) = self.find_unnamed_segment()?
+        {
+            set.add(unnamed);
+        }
         let live = &set.live;
         let checkpoint = set.checkpoints.newest.as_ref();
         report.segments = live.len();
@@ -224,9 +232,28 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
         })
     }
 
+    /// The file `spare`, if it continues the log. In a `memory` cluster, a killed process can leave acknowledged entries there.
+    pub fn find_unnamed_segment(&self) -> Result<Option<Live<D::File>>, LogError> {
+        let spare = self.group_dir.join(layout::SPARE_NAME);
+        if !self.disk.exists(&spare)? {
+            return Ok(None);
+        }
+        let names = self.disk.list(&self.group_dir)?;
+        let seq = names.iter().filter_map(|name| layout::parse_segment_name(name)).max().unwrap_or(0) + 1;
+        // After a power loss, the spare file can have any content.
+        let Ok(next) = self.open_one(spare, seq, &mut RecoveryReport::default()) else { return Ok(None) };
+        // The entries of the mapped tail belong into the new segment. The caller's own survey reports errors.
+        let named = Self { group_dir: self.group_dir.clone(), reads_only_named_segments: true, ..*self };
+        let Ok(survey) = named.survey(Depth::FromCheckpoint(0), &mut EntriesOnly(&mut |_, _| {})) else {
+            return Ok(None);
+        };
+        let at = Tail::before(next.segment.header());
+        Ok((Tail { end_position: at.end_position, ..survey.tail } == at).then_some(next))
+    }
+
     /// `None`: the disk has lost the file's bytes. A node can start without them, like after a power loss.
     fn read_mapped_tail(&self) -> Result<Option<Vec<u8>>, LogError> {
-        if !self.reads_mapped_tail {
+        if self.reads_only_named_segments {
             return Ok(Some(Vec::new()));
         }
         match mapped_tail::read_file(self.disk, &self.group_dir) {

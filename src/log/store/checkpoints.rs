@@ -64,6 +64,10 @@ impl<D: Disk> LogStore<D> {
     pub fn checkpoint_step(&mut self) -> Result<bool, LogError> {
         self.files.check()?;
         self.finish_syncs()?;
+        // Without recycling, no file may keep the bytes of trimmed events.
+        if self.checkpoints.is_requested() && !self.files.options().recycle {
+            self.remove_tail()?;
+        }
         match self.checkpoints.take_stage() {
             None => {}
             Some(Stage::Requested(request))

@@ -34,8 +34,7 @@ use crate::log::files::Files;
 use crate::log::hard_state::{HardStateFile, StoredHardState, note_possible_cache_loss};
 use crate::log::identity::Identity;
 use crate::log::layout::{
-    ENTRIES_POSITION, HARD_STATE_NAME, LOCK_NAME, REPAIR_NAME, SPARE_NAME, TAIL_NAME, parse_segment_name,
-    segment_name,
+    ENTRIES_POSITION, HARD_STATE_NAME, LOCK_NAME, REPAIR_NAME, SPARE_NAME, TAIL_NAME, segment_name,
 };
 use crate::log::page_cache::CachedSlices;
 use crate::log::purge::Purge;
@@ -221,34 +220,18 @@ impl<D: Disk> LogStore<D> {
     }
 }
 
-/// Renames the file `spare` to a segment if it continues the log. In a `memory` cluster, a killed process can leave entries there.
+/// Renames the file `spare` to a segment if it continues the log.
 fn name_next_segment<D: Disk>(log: &LogDirectory<'_, D>) -> Result<(), LogError> {
-    let spare = log.group_dir.join(SPARE_NAME);
-    if !log.disk.exists(&spare)? {
-        return Ok(());
-    }
-    let names = log.disk.list(&log.group_dir)?;
-    let seq = names.iter().filter_map(|name| parse_segment_name(name)).max().unwrap_or(0) + 1;
-    // After a power loss, the spare file can have any content.
-    let Ok(next) = log.open_one(spare.clone(), seq, &mut RecoveryReport::default()) else { return Ok(()) };
-    // The survey also makes the old segment durable, on which the new one relies. The caller reports errors.
-    // The entries of the mapped tail belong into the new segment.
-    let log = LogDirectory { group_dir: log.group_dir.clone(), reads_mapped_tail: false, ..*log };
-    let Ok(survey) = log.survey(Depth::FromCheckpoint(0), &mut EntriesOnly(&mut |_, _| {})) else {
-        return Ok(());
-    };
-    let at = Tail::before(next.segment.header());
-    if (Tail { end_position: at.end_position, ..survey.tail }) == at {
-        // After a failed sync, the header is only in the cache, and another sync would skip it (PITFALLS 55).
-        let file = next.segment.file();
-        let mut head = vec![0; ENTRIES_POSITION as usize];
-        let read = file.read_at(&mut head, 0)?;
-        file.write_at(&[IoSlice::new(&head[..read])], 0)?;
-        file.sync_data()?;
-        log.disk.rename(&spare, &log.group_dir.join(segment_name(seq)))?;
-        log.disk.open_dir(&log.group_dir)?.sync()?;
-    }
-    Ok(())
+    // The search also makes the old segment durable, on which the new one relies.
+    let Some(Live { segment, .. }) = log.find_unnamed_segment()? else { return Ok(()) };
+    // After a failed sync, the header is only in the cache, and another sync would skip it (PITFALLS 55).
+    let file = segment.file();
+    let mut head = vec![0; ENTRIES_POSITION as usize];
+    let read = file.read_at(&mut head, 0)?;
+    file.write_at(&[IoSlice::new(&head[..read])], 0)?;
+    file.sync_data()?;
+    log.disk.rename(segment.path(), &log.group_dir.join(segment_name(segment.seq())))?;
+    Ok(log.disk.open_dir(&log.group_dir)?.sync()?)
 }
 
 fn to_recovered<D: Disk>(

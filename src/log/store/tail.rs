@@ -1,7 +1,7 @@
 //! Creates, fills and deletes the [mapped tail](crate::log::mapped_tail).
 //!
 //! The file keeps old entries until new ones overwrite them. So it is deleted whenever old entries must be gone: before a truncation, an
-//! installation and a purge. Each of these syncs the directory afterwards. Idle work then creates a new file.
+//! installation, a purge, and a trim that recycles no files. Each of these syncs the directory afterwards. Idle work then creates a new file.
 
 use super::LogStore;
 use crate::base::ids::{EntryId, LogIndex};
@@ -75,6 +75,7 @@ impl<D: Disk> LogStore<D> {
         if !is_due || self.has_staged() || self.refusal().is_some() {
             return Ok(());
         }
+        assert!(self.files.is_memory(), "the mapped tail is acknowledged without a flush");
         let path = self.files.path(TAIL_NAME);
         let len = TAIL_BYTES_MAX.min(self.segment_bytes() / 4);
         match MappedTail::create(self.files.disk(), &path, len) {

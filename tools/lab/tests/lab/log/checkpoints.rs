@@ -124,6 +124,22 @@ fn reused_checkpoint_file_survives_each_crash() {
 }
 
 #[test]
+fn trim_without_recycling_deletes_the_mapped_tail() {
+    let disk = SimDisk::new(1);
+    let (store, log) = filled(&disk);
+    drop(store);
+    let (mut store, ..) = open(disk.clone(), dir(), small().with_recycling(false)).unwrap();
+    store.leave_syncs_to_reader();
+    store.want_mapped_tail();
+    store.allow_mapped_tail();
+    store.idle(0).unwrap();
+    assert_eq!(names(&disk, "tail"), ["tail"]);
+    store.request_checkpoint(order_at(&log[..35], 25));
+    store.checkpoint_step().unwrap();
+    assert!(names(&disk, "tail").is_empty());
+}
+
+#[test]
 fn checkpoint_of_a_trim_borrows_from_the_reserve() {
     let disk = SimDisk::new(1);
     let (mut store, log) = filled(&disk);

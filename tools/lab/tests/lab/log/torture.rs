@@ -8,7 +8,7 @@ use tercet::entry::{Entry, EntryView, LogBase};
 use tercet::log::layout::ENTRIES_POSITION;
 use tercet::log::{
     CheckpointRequest, Disk, IDLE_WATERMARK_NS, LogError, LogOptions, LogReader, LogStore, RealDisk,
-    Recovered, RecoveryVisitor, StoredCheckpoint, StoredHardState,
+    Recovered, RecoveryVisitor, StoredCheckpoint, StoredHardState, read_last_entry,
 };
 use tercet::raft::TermRuns;
 use tercet_lab::sim::disk::{Fault, SimDisk};
@@ -407,7 +407,13 @@ fn torture(seed: u64, steps: usize) -> [usize; 4] {
                 disk.kill();
             }
         }
+        let last_read = read_last_entry(&disk, dir(), &options).map(|last| last.id);
         let (reopened, recovered, seen) = reopen(&disk, dir(), options, &label, model.reader_syncs);
+        assert_eq!(
+            last_read.ok(),
+            Some(recovered.last),
+            "{label}: commands that only read have the same log"
+        );
         cuts += usize::from(recovered.report.cut.is_some());
         trims += usize::from(recovered.log_start.index > LogIndex(1));
         ahead += usize::from(recovered.report.checkpoint.is_some_and(|at| at.index > recovered.last.index));
