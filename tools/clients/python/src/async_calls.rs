@@ -165,11 +165,13 @@ impl Shared {
 
     fn continue_lane(&self, owner: Owner) -> Option<Job> {
         let mut jobs = lock(&self.jobs);
-        let next = jobs.lanes.get_mut(&owner)?.pop_front();
-        if next.is_none() {
+        let Some(next) = jobs.lanes.get_mut(&owner)?.pop_front() else {
             jobs.lanes.remove(&owner);
-        }
-        next
+            return None;
+        };
+        // Otherwise busy lanes could hold all threads for ever.
+        jobs.waiting.push_back(next);
+        jobs.waiting.pop_front()
     }
 
     /// Starts a thread for one more waiting job, if that is needed and possible. Fails only if there is no thread at all.
