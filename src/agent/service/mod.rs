@@ -67,9 +67,7 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId};
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::base::service::ServiceKind;
-use crate::entry::{
-    Entry, EntryKind, EventView, EventsView, ProducerRef, Proof, STATE_PART_BYTES_MAX, StatePart,
-};
+use crate::entry::{Entry, EventView, EventsView, ProducerRef, Proof, STATE_PART_BYTES_MAX, StatePart};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::stream::TABLES_NAME;
 
@@ -451,13 +449,10 @@ impl ServiceRunner {
             self.compare(running, entry, &comparison);
         } else if let Ok(id) = view.deleted_producer() {
             running.replies.drop_producer(id);
-        } else if entry.header().kind == EntryKind::Configuration {
-            let erasure =
-                view.configuration().ok().and_then(|configuration| configuration.archive.newest_erasure());
-            erasure
-                .iter()
-                .filter(|erasure| erasure.since == entry.index())
-                .for_each(|it| running.replies.erase(it));
+        } else if let Ok(configuration) = view.configuration() {
+            // The first configuration after a restore can add many erasures.
+            let erasures = configuration.archive.erasures.iter();
+            running.replies.erase(erasures.filter(|erasure| erasure.since == entry.index()));
         }
     }
 

@@ -8,7 +8,7 @@
 //!
 //! If all replies need too much memory, those go that nobody is likely to wait for, and then those of the caller with the most bytes.
 
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::io::{self, Read};
 
 use twox_hash::XxHash3_64;
@@ -205,10 +205,11 @@ impl StoredReplies {
         if let Some(own) = self.queues.get_mut(&caller) {
             self.bytes -= own.drop_while(|stored| stored.sequence < call.first_missing);
         }
-        self.insert(head, [call.topic.as_bytes(), key, reply.body]);
-        if self.bytes > BYTES_MAX {
-            self.make_space(call.log_time_ns);
+        // The new reply is not sent yet, so it must not be among the dropped ones.
+        if self.bytes + head.total_bytes() > BYTES_MAX {
+            self.make_space(head.total_bytes(), call.log_time_ns);
         }
+        self.insert(head, [call.topic.as_bytes(), key, reply.body]);
     }
 
     fn insert(&mut self, head: StoredReply, parts: [&[u8]; 3]) {
@@ -216,7 +217,7 @@ impl StoredReplies {
         self.bytes += head.total_bytes();
     }
 
-    fn make_space(&mut self, log_time_ns: u64) {
+    fn make_space(&mut self, new_bytes: usize, log_time_ns: u64) {
         let is_unawaited = |stored: &StoredReply| {
             stored.producer != ANY_PRODUCER && log_time_ns.saturating_sub(stored.log_time_ns) > AWAITED_NS
         };
@@ -226,7 +227,7 @@ impl StoredReplies {
             (id == ANY_PRODUCER && queue.bytes() > BYTES_MAX / 4, queue.bytes(), id)
         };
         let mut largest: BinaryHeap<_> = self.queues.iter().map(|(id, queue)| rank(*id, queue)).collect();
-        while self.bytes > BYTES_MAX - FREED_BYTES {
+        while self.bytes + new_bytes > BYTES_MAX - FREED_BYTES {
             let (.., id) = largest.pop().expect("the bytes belong to replies");
             let queue = self.queues.get_mut(&id).expect("the heap has only stored producers");
             let mut is_first = true;
@@ -264,14 +265,19 @@ impl StoredReplies {
         self.bytes -= self.queues.remove(&id).map_or(0, |mut queue| queue.drop_while(|_| true));
     }
 
-    pub(super) fn erase(&mut self, erasure: &Erasure) {
+    pub(super) fn erase<'e>(&mut self, erasures: impl Iterator<Item = &'e Erasure>) {
+        let ends: BTreeMap<_, _> = erasures.map(|it| ((it.topic_crc, it.selector), it.before)).collect();
+        if ends.is_empty() {
+            return;
+        }
+        let topic_crcs: BTreeSet<_> = ends.keys().map(|(topic_crc, _)| *topic_crc).collect();
         let is_erased = |head: &StoredReply, data: &[u8]| {
             let (topic, rest) = data.split_at(head.topic_bytes.into());
+            let topic_crc = crc32(topic);
             let key = head.has_key.then(|| &rest[..head.key_bytes.into()]);
-            head.offset < erasure.before
-                && crc32(topic) == erasure.topic_crc
-                && list_selectors(&String::from_utf8_lossy(topic), head.offset, key)
-                    .contains(&erasure.selector)
+            let covers = |selector| ends.get(&(topic_crc, selector)).is_some_and(|end| head.offset < *end);
+            topic_crcs.contains(&topic_crc)
+                && list_selectors(&String::from_utf8_lossy(topic), head.offset, key).into_iter().any(covers)
         };
         self.bytes = 0;
         for queue in std::mem::take(&mut self.queues).values() {
@@ -371,6 +377,15 @@ mod tests {
     }
 
     #[test]
+    fn newest_reply_is_never_dropped() {
+        let replies = &mut StoredReplies::default();
+        for caller in 1..=40 {
+            add(replies, caller, &call(1, 1), &vec![0; 1_000_000]);
+            assert_eq!(list(replies, caller), [1], "caller {caller}");
+        }
+    }
+
+    #[test]
     fn replies_go_after_an_hour() {
         let replies = &mut StoredReplies::default();
         add(replies, 1, &Call { has_id: true, ..call(1, 1) }, b"a");
@@ -385,13 +400,17 @@ mod tests {
         add(replies, 1, &Call { key: Some(b"ada"), ..call(1, 1) }, b"secret");
         add(replies, 1, &Call { key: Some(b"ben"), ..call(2, 1) }, b"b");
         add(replies, 1, &Call { key: Some(b"ada"), topic: "other", ..call(3, 1) }, b"c");
-        let hash = Erased::Key(b"ada").hash("orders");
-        replies.erase(&Erasure {
-            topic_crc: hash.topic_crc,
-            selector: hash.selector,
-            before: Offset(4),
-            since: LogIndex(9),
+        add(replies, 1, &Call { key: Some(b"cyd"), ..call(4, 1) }, b"secret");
+        let erasures = [b"ada", b"cyd"].map(|key| {
+            let hash = Erased::Key(key).hash("orders");
+            Erasure {
+                topic_crc: hash.topic_crc,
+                selector: hash.selector,
+                before: Offset(5),
+                since: LogIndex(9),
+            }
         });
+        replies.erase(erasures.iter());
         let snapshot = replies.encode();
         assert!(!snapshot.windows(6).any(|bytes| bytes == b"secret"));
         let loaded = StoredReplies::read(&mut &snapshot[..]).unwrap();
