@@ -252,7 +252,7 @@ impl Round<'_> {
         match (behind, self.refusals.pop(), sent) {
             (Some(NodeProgress { applied, node }), ..) if applied < self.offset => Error::NotReady {
                 text: format!(
-                    "the service on node {node} has applied offset {applied}, not {}, after {waited:?}; ask another node",
+                    "the service on node {node} has applied offset {applied}, not {}, after {waited:?}; `tercet status` says why",
                     self.offset
                 ),
             },

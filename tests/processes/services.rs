@@ -43,6 +43,8 @@ struct Program {
     /// It ignores events with this body.
     ignored: Option<&'static str>,
     has_hash: bool,
+    /// The next `load` takes longer than a comparison waits.
+    has_slow_load: AtomicBool,
     /// Each snapshot has other bytes.
     has_unstable_bytes: bool,
     /// Its snapshots begin with `+`, which each program can load.
@@ -137,6 +139,9 @@ impl Service for Sum {
     }
 
     fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn StdError>> {
+        if self.program.has_slow_load.swap(false, Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_secs(12));
+        }
         self.sum = io::read_to_string(state)?.parse()?;
         Ok(())
     }
@@ -332,7 +337,7 @@ fn leader_whose_service_hangs_is_replaced() {
 
     let alone = Cluster::new(&nodes.servers[hanging]).unwrap().with_timeout(Duration::from_secs(1));
     let text = format!(
-        "the service on node {} has applied offset 0, not 2, after 1s; ask another node",
+        "the service on node {} has applied offset 0, not 2, after 1s; `tercet status` says why",
         hanging + 1
     );
     wait_for(&text, || {

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::parse_timeout;
+use crate::cli::health::service::require_state;
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
@@ -48,6 +49,10 @@ pub fn run(ServiceCommand::Snapshot(options): &ServiceCommand) -> Outcome {
     let _interrupt = Interrupt::install(Duration::ZERO)?;
     let cluster =
         connect::cluster(&options.servers, &options.tls, "tercet service snapshot", options.timeout)?;
+    // The trusted node becomes the leader, which would stop calls and outputs if its service doesn't work.
+    if let Some(node) = options.trust {
+        require_state(cluster.status()?.into_iter().filter_map(|(_, status)| status.ok()), node)?;
+    }
     let snapshot = cluster.take_snapshot(options.trust)?;
     if options.json {
         output::print_json(&json!({ "offset": snapshot.offset, "agreed": snapshot.agreed }))?;

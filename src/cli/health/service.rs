@@ -60,6 +60,14 @@ pub(super) fn check_service(status: &NodeStatus, all: &[&NodeStatus]) -> Vec<Fin
         .collect()
 }
 
+/// Fails if this node answers, and its service has no state.
+pub fn require_state(mut answers: impl Iterator<Item = NodeStatus>, node: u16) -> Result<(), Failure> {
+    if answers.any(|status| status.node_id == node && !condition_of(&status).has_state()) {
+        return Err(Failure::new(FAILED, format!("node {node} has no working service; see `tercet status`")));
+    }
+    Ok(())
+}
+
 /// For `--check-service`: fails unless the service works on each of these nodes.
 pub fn require_service(rows: &[Row]) -> Result<(), Failure> {
     let all: Vec<_> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();

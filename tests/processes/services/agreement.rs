@@ -49,6 +49,8 @@ fn outvote_node_2(has_hash: bool, leader: u16) {
     nodes.client().transfer_leadership(leader).unwrap();
     let offset = nodes.publish(&["100"]);
     assert_eq!(nodes.list_sums(offset), ["100", "0", "100"]);
+    // The wrong node first tests its bytes, and the check must wait for that.
+    nodes.programs[1].has_slow_load.store(!has_hash && leader == 1, Ordering::Relaxed);
     nodes
         .command(&["status", "--check-service"])
         .expect_code(1)
@@ -141,6 +143,7 @@ fn stopped_majority_waits_for_the_operator() {
     nodes
         .command(&["service", "snapshot", "--trust", &stopped, "--yes"])
         .expect_line("has no working service");
+    assert_eq!(nodes.leader(), wrong, "a refusal changes nothing");
     assert_eq!(
         nodes.take_snapshot(&["--trust", &trusted, "--yes"]),
         json!({ "offset": 2, "agreed": [wrong + 1] })

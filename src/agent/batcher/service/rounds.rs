@@ -234,11 +234,9 @@ impl Services {
         let end_ns = view.cx.now_ns + REQUEST_NS;
         if !wanted.stores() {
             let is_current = |result: &&RoundResult| {
-                let is_last = self
-                    .votes
-                    .round
-                    .as_ref()
-                    .is_some_and(|round| round.index == result.index && round.is_settled);
+                let is_last = self.votes.round.as_ref().is_some_and(|round| {
+                    round.index == result.index && round.is_settled && !round.has_busy_voter
+                });
                 result.offset >= wanted.offset && is_last && !self.has_new_service(view)
             };
             if let Some(result) = self.votes.last_result.as_ref().filter(is_current) {

@@ -25,6 +25,8 @@ pub(super) struct Round {
     expects_votes: bool,
     /// Neither a vote nor a reaction to the votes is expected.
     pub is_settled: bool,
+    /// A voter still copies its state, or tests whether it is outvoted. That can take longer than the round waits.
+    pub has_busy_voter: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -75,6 +77,7 @@ impl Votes {
             progress,
             expects_votes: true,
             is_settled: false,
+            has_busy_voter: false,
         });
     }
 
@@ -218,6 +221,8 @@ impl Services {
         let lacks_vote = awaited().any(|(node, _)| self.vote_of(node, view).index != round.index);
         let is_overdue = has_waited(if verdict == Verdict::Untested { 2 } else { 1 });
         round.expects_votes = lacks_vote && !has_waited(1);
+        round.has_busy_voter =
+            awaited().any(|voter| is_busy(voter) || self.vote_of(voter.0, view).index == round.index);
         round.is_settled = awaited().next().is_none() || is_overdue;
     }
 
