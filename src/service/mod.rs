@@ -8,7 +8,10 @@
 
 mod test;
 
-pub use self::test::{Difference, ReplayError, ReplaySource, ServiceOutput, ServiceReply, ServiceTest};
+pub use self::test::{
+    Difference, ReplayError, ReplaySource, ServiceOutput, ServiceReply, ServiceTest,
+    replay_from_each_snapshot,
+};
 
 use std::error::Error;
 use std::io::{self, Read, Write};
@@ -168,14 +171,10 @@ impl<S: Service> Adapter<S> {
         Self { name, service, is_extended: true, reply: Vec::new(), reply_kind: ReplyKind::Replied }
     }
 
-    fn clear_reply(&mut self) {
-        self.reply.clear();
-        self.reply_kind = ReplyKind::Replied;
-    }
-
     fn apply_event(&mut self, event: StoredEvent<'_>, next_output: Sequence) -> AppliedOutputs {
         let mut outputs = Outputs::of_service(&self.name, &event, next_output, self.is_extended);
-        self.clear_reply();
+        self.reply.clear();
+        self.reply_kind = ReplyKind::Replied;
         outputs.swap_reply(&mut self.reply);
         // `check` returns the first error of `Outputs::send`, which the program may have ignored.
         let applied = self.service.apply(event, &mut outputs).and_then(|()| Ok(outputs.check()?));
@@ -203,7 +202,8 @@ impl<S: Service> StateMachine for Adapter<S> {
         let is_internal =
             event.is_timer_row() || event.topic.starts_with(RETRIES_PREFIX) || event.topic == ERASURES_TOPIC;
         if is_internal || is_for_another {
-            self.clear_reply();
+            self.reply = b"a service doesn't get the events of this topic".into();
+            self.reply_kind = ReplyKind::Rejected;
             return AppliedOutputs::default();
         }
         let place =

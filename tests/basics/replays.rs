@@ -308,6 +308,19 @@ fn missing_output_in_a_batch_names_its_suspects() {
 }
 
 #[test]
+fn missing_output_after_the_range_is_found() {
+    let mut node = ServiceNode::start::<Silent>("script", "");
+    for _ in 0..3 {
+        node.client().publisher("p").unwrap().publish(Event::new("a", "")).unwrap();
+    }
+    // This service writes its outputs after all three events.
+    node.restart::<Script>("");
+    node.read("seen", 1, 3);
+    assert_eq!(expect_difference(replay_build(&node, Change::NoOutput, 2, ..=2)).offset, 2);
+    assert_eq!(state_of(replay(&node.client(), ..=2).unwrap()), r#"{"a": 2}"#);
+}
+
+#[test]
 fn unwritten_outputs_differ_only_before_a_snapshot() {
     let node = ServiceNode::start::<Silent>("script", "");
     node.client().publisher("p").unwrap().publish(Event::new("after", "5")).unwrap();

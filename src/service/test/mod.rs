@@ -16,7 +16,7 @@ mod replay;
 mod short;
 
 pub use self::output::{ServiceOutput, ServiceReply};
-pub use self::replay::{Difference, ReplayError, ReplaySource};
+pub use self::replay::{Difference, ReplayError, ReplaySource, replay_from_each_snapshot};
 
 use std::fmt;
 use std::ops::RangeBounds;

@@ -321,6 +321,13 @@ fn calls_need_a_service_and_the_new_cluster_version() {
 }
 
 #[test]
+fn call_with_an_internal_topic_is_rejected() {
+    let cluster = start_desk(1, |_| ());
+    let called = open(&connect(&cluster)).call(Event::new("tercet.erasures", "tea"));
+    assert!(matches!(called, Err(Error::Rejected { .. })), "{called:?}");
+}
+
+#[test]
 fn calls_need_both_permissions() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new();
@@ -340,4 +347,16 @@ fn calls_need_both_permissions() {
     }
     act_as("both");
     assert_eq!(command(&cluster, "call desk tea --topic orders --id 1").expect_code(0).text(), "1 tea");
+
+    // The refusal leaves the node before the reply to the call before it.
+    let client = connect(&cluster).with_tls_cert(authority.client(dir.path(), "both")).unwrap();
+    for count in 2..20 {
+        let mut caller = open(&client);
+        for topic in ["orders", "forbidden", "orders"] {
+            caller.send(Event::new(topic, "tea")).unwrap();
+        }
+        assert_eq!(Vec::from_iter(caller.poll(LIMIT).unwrap().map(text)), [format!("{count} tea")]);
+        let refused = caller.poll(LIMIT).map(drop).unwrap_err();
+        assert!(matches!(refused, Error::Refused { .. }), "{refused}");
+    }
 }

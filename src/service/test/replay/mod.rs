@@ -42,37 +42,24 @@ pub(super) fn replay<S: Service>(
 ) -> Result<Replayed, ReplayError> {
     let (log, survey) = StoredLog::open(source)?;
     let plan = survey.plan(&adapter.name, range)?;
-    let start = plan.start;
-    if let Some(snapshot) = start.snapshot {
-        let loaded =
-            log.load_snapshot(snapshot, |state| load_state(start.proof, state, |state| adapter.load(state)))?;
-        let offset = start.next.offset.prev();
-        loaded.map_err(|text| {
-            ReplayError::Stopped(format!("cannot load the snapshot at offset {offset}: {text}"))
-        })?;
-    }
-
-    let mut kept = KeptOutputs::default();
-    kept.restart(start.next_output);
-    let mut run = Run {
-        outputs: StoredOutputs {
-            entries: log.entries_from(start.next.index),
-            id: start.id,
-            of_entry: VecDeque::new(),
-        },
-        log: &log,
-        survey: &survey,
-        plan,
-        adapter,
-        kept,
-        is_extended: start.proof != Proof::NotCompared,
-        first_suspect: start.next,
-        unwritten_rows: Vec::new(),
-    };
+    let mut run = Run::start(&log, &survey, plan, adapter)?;
     let last = run.apply_range()?;
     // The test continues like today's nodes, also after a log of an earlier release.
     run.adapter.is_extended = true;
     Ok(Replayed { log: run.continue_log(&last)?, next_output: run.kept.next_output() })
+}
+
+/// For the simulator: replays a whole log in parts, each with a new service, from one snapshot to the next.
+pub fn replay_from_each_snapshot<S: Service>(
+    name: &str,
+    create: impl Fn() -> S,
+    entries: &[Entry],
+) -> Result<(), ReplayError> {
+    let (log, survey) = StoredLog::from_entries(entries)?;
+    for plan in survey.plan_each_start(name)? {
+        Run::start(&log, &survey, plan, &mut Adapter::new(name.into(), create()))?.apply_range()?;
+    }
+    Ok(())
 }
 
 struct StoredOutput {
@@ -124,7 +111,44 @@ struct Run<'a, S> {
     unwritten_rows: Vec<u8>,
 }
 
-impl<S: Service> Run<'_, S> {
+impl<'a, S: Service> Run<'a, S> {
+    /// Loads the plan's snapshot, if it has one.
+    fn start(
+        log: &'a StoredLog,
+        survey: &'a Survey,
+        plan: Plan,
+        adapter: &'a mut Adapter<S>,
+    ) -> Result<Self, ReplayError> {
+        let start = plan.start;
+        if let Some(snapshot) = start.snapshot {
+            let loaded = log.load_snapshot(snapshot, |state| {
+                load_state(start.proof, state, |state| adapter.load(state))
+            })?;
+            let offset = start.next.offset.prev();
+            loaded.map_err(|text| {
+                ReplayError::Stopped(format!("cannot load the snapshot at offset {offset}: {text}"))
+            })?;
+        }
+
+        let mut kept = KeptOutputs::default();
+        kept.restart(start.next_output);
+        Ok(Self {
+            outputs: StoredOutputs {
+                entries: log.entries_from(start.next.index),
+                id: start.id,
+                of_entry: VecDeque::new(),
+            },
+            log,
+            survey,
+            plan,
+            adapter,
+            kept,
+            is_extended: start.proof != Proof::NotCompared,
+            first_suspect: start.next,
+            unwritten_rows: Vec::new(),
+        })
+    }
+
     /// Returns the last entry of the range.
     fn apply_range(&mut self) -> Result<EntryHeader, ReplayError> {
         let mut entries = self.log.entries_from(self.plan.start.next.index);
@@ -134,10 +158,35 @@ impl<S: Service> Run<'_, S> {
                 last = Some(*entry.header());
             }
             if !self.apply_entry(&entry)? {
+                self.check_next_output()?;
                 break;
             }
         }
         Ok(last.expect("a start lies before the entry that names it"))
+    }
+
+    /// Outputs can follow the end of the range. Only its timestamp shows whether the next one belongs to an event of the range.
+    fn check_next_output(&mut self) -> Result<(), ReplayError> {
+        let stored = loop {
+            match self.outputs.read_next()? {
+                Some(stored) if stored.view().sequence < self.kept.next_output() => {}
+                Some(stored) => break stored,
+                None => return Ok(()),
+            }
+        };
+        let mut last_cause = None;
+        let mut entries = self.log.entries_from(self.first_suspect.index);
+        while let Some(entry) = entries.read_next()?.filter(|it| it.header().base_offset < stored.offset) {
+            let has_same_time = entry.header().timestamp_unix_ns == stored.view().timestamp_unix_ns;
+            let Some(events) = decode_events(&entry)?.filter(|_| has_same_time) else { continue };
+            let inputs =
+                list_with_producers(&events).filter(|(_, producer, _)| producer.id != self.outputs.id);
+            last_cause = inputs.last().map(|(offset, ..)| offset).or(last_cause);
+        }
+        match last_cause.filter(|cause| *cause < self.plan.end) {
+            Some(cause) => Err(self.report(None, Some((stored.offset, stored.view())), cause)),
+            None => Ok(()),
+        }
     }
 
     /// Returns false at the first event after the range that is no output.

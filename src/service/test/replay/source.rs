@@ -39,6 +39,8 @@ impl<'a> From<&'a Cluster> for ReplaySource<'a> {
 enum Reader {
     Directory(Box<StoppedLog<RealDisk>>),
     Cluster(Box<LogSource>),
+    /// All entries from the first on.
+    Memory(Vec<Entry>),
 }
 
 pub(super) struct StoredLog {
@@ -53,6 +55,14 @@ impl StoredLog {
             ReplaySource::Directory(dir) => Self::open_directory(&find_backup(dir)),
             ReplaySource::Cluster(cluster) => Self::open_cluster(cluster),
         }
+    }
+
+    /// For a log without a trim.
+    pub fn from_entries(entries: &[Entry]) -> Result<(Self, Survey), ReplayError> {
+        let last = LogIndex(entries.len() as u64);
+        let log = Self { last, reader: RefCell::new(Reader::Memory(entries.to_vec())) };
+        let survey = log.survey(None, |_| ())?;
+        Ok((log, survey))
     }
 
     fn open_directory(dir: &Path) -> Result<(Self, Survey), ReplayError> {
@@ -120,6 +130,7 @@ impl StoredLog {
         match &mut *self.reader.borrow_mut() {
             Reader::Directory(stopped) => stopped.read(first).map_err(unreadable),
             Reader::Cluster(source) => Ok(source.read_log(first)?),
+            Reader::Memory(entries) => Ok(entries[first.0 as usize - 1..].iter().take(64).cloned().collect()),
         }
     }
 

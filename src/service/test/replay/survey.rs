@@ -197,6 +197,14 @@ impl Survey {
         Ok(Plan { start, end, complete_before: newest.next.offset })
     }
 
+    /// Each plan ends where the next one starts.
+    pub fn plan_each_start(&self, name: &str) -> Result<Vec<Plan>, ReplayError> {
+        let whole = self.plan(name, &..)?;
+        let starts = || self.starts_of(whole.start.id);
+        let ends = starts().skip(1).map(|start| start.next.offset).chain([whole.end]);
+        Ok(starts().zip(ends).map(|(start, end)| Plan { start, end, ..whole }).collect())
+    }
+
     pub fn plan_tables(&self, end: Offset) -> TablesPlan {
         let Some(id) = self.tables else { return TablesPlan::Empty };
         match (self.starts_of(id).rfind(|start| start.next.offset <= end), self.starts_of(id).next()) {
