@@ -147,6 +147,9 @@ trait Invariant {
         Ok(())
     }
 
+    /// A caller received the reply to the call at this offset.
+    fn note_service_reply(&mut self, _offset: Offset, _body_hash: u64) {}
+
     /// A node has counted the topics in a part of its log.
     fn note_topics(&mut self, _counted: &TopicsCounted) {}
 
@@ -272,7 +275,7 @@ impl Invariants {
             Box::new(ids::Ids::default()),
             Box::new(clock_steps::KnownClockSteps::default()),
             Box::new(term_starts::KnownTermStarts::default()),
-            Box::new(service::Service),
+            Box::<service::Service>::default(),
             Box::new(attempts::Attempts::default()),
             Box::new(readers::Readers::default()),
             Box::new(subscriptions::Subscriptions::default()),
@@ -338,6 +341,10 @@ impl Invariants {
     pub fn check_fact(&mut self, fact: &Fact) -> Result<(), Violation> {
         self.check_all(|invariant| match fact {
             Fact::Acknowledged(ack) => invariant.check_ack(ack),
+            Fact::Replied { offset, body_hash } => {
+                invariant.note_service_reply(*offset, *body_hash);
+                Ok(())
+            }
             Fact::Delivered(event) => invariant.check_delivery(event),
             Fact::LogTrimmed { asked, first } => invariant.note_trimmed(*asked, *first),
             Fact::SubscriptionBegan(start) => invariant.check_subscription_start(start),

@@ -1,25 +1,34 @@
 //! The outputs in the log are those of a single service that runs over the whole log, each written once. Each valid state is
 //! complete, is the state of that service, and follows its outputs. An unproven state may be that of a wrong node.
-//! No trim deletes what the last valid state needs.
+//! No trim deletes what the last valid state needs. Each reply is that of the single service, and a replay finds no difference.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::archive::is_erased;
 use super::{End, Invariant};
-use crate::sim::workload::{SERVICE, ServiceKind, plan_counter};
+use crate::sim::workload::{SERVICE, ServiceKind, plan_counter, replay_counter};
 use tercet::agent::service::{AppliedOutputs, Input, Machine, load_state};
-use tercet::base::ids::{LogIndex, Sequence};
+use tercet::base::checksum::hash64;
+use tercet::base::ids::{LogIndex, Offset, Sequence};
 use tercet::entry::{
     BLANK_LETTER_ATTRIBUTE, COMPARISONS_SINCE, Entry, EntryKind, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE,
     LogStart, Proof, StatePart, checked_events,
 };
 
-pub(super) struct Service;
+#[derive(Default)]
+pub(super) struct Service {
+    /// The hash of each reply that a caller has received, by the offset of its call.
+    replies: BTreeMap<Offset, u64>,
+}
 
 impl Invariant for Service {
     fn name(&self) -> &'static str {
         "outputs and states of the service"
+    }
+
+    fn note_service_reply(&mut self, offset: Offset, body_hash: u64) {
+        self.replies.insert(offset, body_hash);
     }
 
     fn finish(&mut self, end: &End) -> Result<(), String> {
@@ -33,7 +42,7 @@ impl Invariant for Service {
         let is_extended = before
             .filter_map(|entry| entry.configuration().ok())
             .any(|it| it.cluster_version >= COMPARISONS_SINCE);
-        let mut reference = Reference::new(log, start, is_extended);
+        let mut reference = Reference::new(log, &self.replies, start, is_extended);
         for entry in &log[start.index.0 as usize - 1..] {
             reference.add(entry).map_err(|what| format!("entry {}: {what}", entry.index()))?;
         }
@@ -41,7 +50,7 @@ impl Invariant for Service {
             missing @ 1.. if !end.is_state_lost => {
                 Err(format!("the last {missing} outputs are not in the log"))
             }
-            _ => Ok(()),
+            _ => replay_counter(log).map_err(|error| format!("a replay fails: {error}")),
         }
     }
 }
@@ -60,6 +69,7 @@ fn summarize(machine: &Machine) -> Vec<u8> {
 
 struct Reference<'a> {
     log: &'a [Entry],
+    replies: &'a BTreeMap<Offset, u64>,
     machine: Machine,
     is_extended: bool,
     /// Encoded outputs that the log doesn't have yet.
@@ -72,10 +82,11 @@ struct Reference<'a> {
 }
 
 impl<'a> Reference<'a> {
-    fn new(log: &'a [Entry], start: LogStart, is_extended: bool) -> Self {
+    fn new(log: &'a [Entry], replies: &'a BTreeMap<Offset, u64>, start: LogStart, is_extended: bool) -> Self {
         let parts = log.iter().filter_map(|entry| entry.view().state_part().ok());
         Self {
             log,
+            replies,
             machine: create_machine(),
             is_extended,
             expected: VecDeque::new(),
@@ -125,8 +136,18 @@ impl<'a> Reference<'a> {
             );
             self.expected.extend(checked_events(&bytes).map(|output| output.encoded.to_vec()));
             self.next_output = self.next_output.plus(count.into());
+            self.check_reply(offset)?;
         }
         Ok(())
+    }
+
+    fn check_reply(&self, offset: Offset) -> Result<(), String> {
+        match (self.replies.get(&offset), &self.machine) {
+            (Some(received), Machine::Program(program)) if *received != hash64(0, program.reply().body) => {
+                Err(format!("the reply to the call at offset {offset} is not that of a single service"))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn check_output(&mut self, stored: &EventView<'_>) -> Result<(), String> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::machine::Machine;
 use super::run_until_stop;
 use crate::sim::workload::{Ack, Fact, SERVICE, body_of, producer_name, reply_prefix, topic_of};
+use tercet::base::checksum::hash64;
 use tercet::base::ids::{Offset, Sequence};
 use tercet::protocol::client::AckKind;
 use tercet::{Caller, Cluster, Error, Event, Reply};
@@ -49,7 +50,13 @@ fn check_result(machine: &Machine, expected: u64, result: Result<Reply, Error>) 
         reply.offset.is_none() || reply.body.starts_with(prefix.as_bytes())
     };
     let offset = match result {
-        Ok(reply) if reply.sequence == expected && is_of_call(&reply) => reply.offset,
+        Ok(reply) if reply.sequence == expected && is_of_call(&reply) => {
+            let body_hash = hash64(0, &reply.body);
+            record
+                .facts
+                .extend(reply.offset.map(|offset| Fact::Replied { offset: Offset(offset), body_hash }));
+            reply.offset
+        }
         Err(Error::Rejected { sequence, offset, text, .. })
             if sequence == expected && text.contains("closed") =>
         {

@@ -22,7 +22,7 @@ pub use commit_reader::CommitReader;
 pub use inputs::Inputs;
 pub use operator::{Job, Operator, OperatorCounts};
 pub use publisher::{Publisher, PublisherPlan};
-pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter, reply_prefix};
+pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter, replay_counter, reply_prefix};
 pub use short_subscriber::ShortSubscriber;
 
 use super::invariants::tables::{FILLER, ROWS, STATE};
@@ -44,6 +44,11 @@ use tercet::stream::TopicFilter;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fact {
     Acknowledged(Ack),
+    /// A caller received the reply to the call at this offset.
+    Replied {
+        offset: Offset,
+        body_hash: u64,
+    },
     /// A subscriber received an event.
     Delivered(Delivered),
     /// The log starts after the event that a subscriber needs next.

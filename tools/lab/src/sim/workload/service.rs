@@ -17,8 +17,8 @@ use crate::sim::node::snapshot_files::MemoryFiles;
 use tercet::agent::service::ServicePlan;
 use tercet::base::checksum::{fold64, hash64};
 use tercet::base::ids::{Incarnation, NodeId};
-use tercet::entry::{LATER_PREFIX, REPLY_ATTRIBUTE};
-use tercet::service::plan_service;
+use tercet::entry::{Entry, LATER_PREFIX, REPLY_ATTRIBUTE};
+use tercet::service::{ReplayError, plan_service, replay_from_each_snapshot};
 use tercet::{Due, Event, Outputs, Service, StoredEvent};
 
 /// Consumers leave its outputs alone, as those of other consumers.
@@ -111,20 +111,12 @@ impl ServiceRecord {
 
 /// `node` is `None` for the reference of an invariant.
 pub fn plan_counter(kind: ServiceKind, record: Arc<ServiceRecord>, node: Option<NodeId>) -> ServicePlan {
-    plan_service(SERVICE, move || {
-        // Each `HashMap` has a random key. Here that comes from a count, so that runs can be repeated.
-        let key = record.created.fetch_add(1, Ordering::Relaxed);
-        Counter {
-            balances: BTreeMap::new(),
-            offset: 0,
-            hash: 0,
-            events: 0,
-            kind,
-            key,
-            node,
-            record: Arc::clone(&record),
-        }
-    })
+    plan_service(SERVICE, move || Counter::new(kind, Arc::clone(&record), node))
+}
+
+/// Replays a run's log as a user would, from each of its snapshots.
+pub fn replay_counter(log: &[Entry]) -> Result<(), ReplayError> {
+    replay_from_each_snapshot(SERVICE, || Counter::new(ServiceKind::Sorted, Arc::default(), None), log)
 }
 
 /// The beginning of the reply to a call.
@@ -147,6 +139,12 @@ struct Counter {
 }
 
 impl Counter {
+    fn new(kind: ServiceKind, record: Arc<ServiceRecord>, node: Option<NodeId>) -> Self {
+        // Each `HashMap` has a random key. Here that comes from a count, so that runs can be repeated.
+        let key = record.created.fetch_add(1, Ordering::Relaxed);
+        Self { balances: BTreeMap::new(), offset: 0, hash: 0, events: 0, kind, key, node, record }
+    }
+
     fn set(&mut self, account: u64, balance: u64) {
         let before = self.balances.insert(account, balance);
         self.hash ^= before.map_or(0, |before| fold64(account, before)) ^ fold64(account, balance);
