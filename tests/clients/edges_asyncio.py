@@ -1,6 +1,7 @@
 """What the table can't show of asyncio. The test sets the same variables as for `edges.py`."""
 
 import asyncio
+import contextlib
 import faulthandler
 import gc
 import importlib
@@ -88,11 +89,18 @@ class Asyncio(unittest.TestCase):
         async def main() -> set[type]:
             cluster = tercet.Cluster(timeout=1)
             table = cluster.table("awaited-outage")
-            with cluster.publisher() as publisher, silent_node():
-                # With a timeout for each call, this would take over an hour.
-                events = [publisher.publish_async("outage", "1") for _ in range(5000)]
-                reads = [table.get_async("a") for _ in range(500)]
-                return set(map(type, await asyncio.gather(*events, *reads, return_exceptions=True)))
+            with cluster.publisher() as publisher:
+                with silent_node():
+                    # With a timeout for each call, this would take over an hour.
+                    events = [publisher.publish_async("outage", "1") for _ in range(5000)]
+                    reads = [table.get_async("a") for _ in range(500)]
+                    results = await asyncio.gather(*events, *reads, return_exceptions=True)
+                # On a busy machine, the node needs longer than this timeout to catch up.
+                for _ in range(60):
+                    with contextlib.suppress(tercet.NotAcknowledged):
+                        publisher.flush()
+                        break
+            return set(map(type, results))
 
         self.assertEqual(asyncio.run(main()), {tercet.NotAcknowledged, tercet.Unavailable})
 
