@@ -342,6 +342,7 @@ impl Protocol {
                 opening: Opening::Rewind { .. } | Opening::Rebind { .. }, ..
             } => "retries, and changes of a consumer's topics or state,",
             ClientMessage::Call { .. } => "calls",
+            ClientMessage::PublishPart { .. } => "consecutive offsets",
             ClientMessage::CompareStates { .. } => "comparisons and snapshots on request",
             ClientMessage::Advance(advance) if usize::from(advance.event_count) > BATCH_EVENTS_MAX => {
                 "events with more than 64 outputs"

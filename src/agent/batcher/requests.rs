@@ -40,6 +40,10 @@ impl<C: Clock> Batcher<C> {
             work += 1;
             self.take_request(request);
         }
+        // Outputs and timers have waited for this frame, so they come before the next one.
+        if self.publishing.has_unfinished_frame() {
+            return work + usize::from(self.take_publishers_request());
+        }
         while work < limit && self.take_publishers_request() {
             work += 1;
         }
@@ -205,6 +209,7 @@ impl<C: Clock> Batcher<C> {
             | ClientMessage::OpenConsumer { .. }
             | ClientMessage::Copy { .. }
             | ClientMessage::Publish(_)
+            | ClientMessage::PublishPart { .. }
             | ClientMessage::Call { .. }
             | ClientMessage::PublishIf { .. }
             | ClientMessage::PublishTogether { .. }

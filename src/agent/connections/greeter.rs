@@ -174,6 +174,7 @@ impl ClientGreeter {
     fn encode_refusal(&self, message: &ClientMessage<'_>, text: &str) -> Vec<u8> {
         let refusal = match message {
             ClientMessage::Publish(publish)
+            | ClientMessage::PublishPart { publish }
             | ClientMessage::Call { publish, .. }
             | ClientMessage::PublishIf { publish, .. }
             | ClientMessage::PublishTogether { publish, .. } => ServerMessage::PublishError(PublishError {

@@ -13,6 +13,7 @@
 
 mod events;
 mod fair_share;
+mod parts;
 mod publish_errors;
 mod replies;
 mod stage_recorder;
@@ -112,6 +113,7 @@ struct ClientState {
     /// The client has sent `work`, so it may open only those partitions of its consumer that the leader has assigned to it.
     is_worker: bool,
     caller: Option<CallerState>,
+    parts: Option<parts::HeldParts>,
 }
 
 impl ClientState {
@@ -138,6 +140,8 @@ pub struct Dispatcher<N: Net> {
     workers: Workers,
     /// The bytes of publish frames that the batcher has not reported as `Taken` yet.
     publish_bytes: usize,
+    /// The bytes in the `parts` of all clients.
+    held_part_bytes: usize,
     /// Requests that wait for space in the batcher's ring: at most one request of a client, and notices of closed connections.
     held: VecDeque<BatcherRequest>,
     counters: DispatcherCounters,
@@ -210,6 +214,7 @@ impl<N: Net> Dispatcher<N> {
             full: Vec::new(),
             shares: FairShare::new(limits.shared_bytes_min),
             publish_bytes: 0,
+            held_part_bytes: 0,
             held: VecDeque::new(),
             counters: DispatcherCounters::new(&registry),
             stages: StageRecorder::new(&registry),
@@ -501,7 +506,8 @@ impl<N: Net> Dispatcher<N> {
     fn close(&mut self, client: Client<N::Stream>) {
         let connection = client.id;
         let purpose = client.purpose;
-        let ClientState { mut uncommitted, mut outputs, consumers, .. } = self.clients.close(client);
+        let ClientState { mut uncommitted, mut outputs, consumers, parts, .. } = self.clients.close(client);
+        self.held_part_bytes -= parts.map_or(0, |parts| parts.bytes.len());
         self.shares.release(&mut uncommitted, u64::MAX, self.now_ns);
         self.shares.release(&mut outputs, u64::MAX, self.now_ns);
         self.wake_full_clients();
@@ -581,11 +587,12 @@ impl<N: Net> Dispatcher<N> {
         &mut self,
         id: ConnectionId,
         user: &User,
-        ClientState { uncommitted, is_worker, caller, .. }: &mut ClientState,
+        state: &mut ClientState,
         &Received { ref message, protocol, frame, .. }: &Received<'_>,
         received: Option<&SharedBytes>,
     ) -> Result<Handled, String> {
         let limited = user.limited().cloned();
+        let ClientState { uncommitted, is_worker, caller, parts, .. } = state;
         self.note_reset(message);
         *is_worker |= matches!(message, ClientMessage::Work(_));
         // The network can delay a worker's request to open a partition until another worker has that partition.
@@ -617,6 +624,10 @@ impl<N: Net> Dispatcher<N> {
                 Handled::Answer(ServerMessage::Pong { request_id: *request_id })
             }
             ClientMessage::LatencyQuery { request_id } => Handled::Answer(self.latency(*request_id)),
+            ClientMessage::PublishPart { publish } => self.take_part(id, limited, state, publish, false)?,
+            ClientMessage::Publish(publish) if parts.is_some() => {
+                self.take_part(id, limited, state, publish, true)?
+            }
             ClientMessage::Publish(publish) => {
                 self.use_credit(uncommitted, publish)?;
                 Handled::Request(BatcherRequest::Publish(self.parse_publish(id, limited, publish, received)?))

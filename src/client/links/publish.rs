@@ -5,19 +5,18 @@
 use std::io::IoSlice;
 
 use super::{GROUP, LinkRef, Links};
-use crate::protocol::client::Publish;
+use crate::protocol::client::{Publish, PublishKind};
 use crate::protocol::frame::Checksum;
 
 /// Most frames in one call of [`Links::publish`].
 pub(in super::super) const PUBLISHES_MAX: usize = 32;
 
 impl Links {
-    /// Sends frames at once. It copies only the bytes that the socket doesn't accept. With a `service`, the events are its calls.
+    /// Sends frames at once. It copies only the bytes that the socket doesn't accept.
     pub(in super::super) fn publish<'e>(
         &mut self,
         link: LinkRef,
-        service: Option<&str>,
-        frames: impl ExactSizeIterator<Item = Publish<'e>> + Clone,
+        frames: impl ExactSizeIterator<Item = (PublishKind<'e>, Publish<'e>)> + Clone,
     ) {
         if !self.is_live(link) {
             return;
@@ -27,7 +26,7 @@ impl Links {
         let Some(stream) = &mut found.stream else { return };
         self.heads.clear();
         let checksum = Checksum::to_send(found.protocol, stream.uses_shared_memory());
-        frames.clone().for_each(|frame| frame.encode_head(service, GROUP, checksum, &mut self.heads));
+        frames.clone().for_each(|(kind, frame)| frame.encode_head(kind, GROUP, checksum, &mut self.heads));
         // All frame headers have the same length.
         let heads = self.heads.chunks(self.heads.len() / count);
         // Filling the long array would take a noticeable part of a small write.
@@ -36,7 +35,7 @@ impl Links {
         } else {
             &mut [[IoSlice::new(&[]); 2]; PUBLISHES_MAX]
         };
-        for (part, (head, frame)) in parts.iter_mut().zip(heads.zip(frames)) {
+        for (part, (head, (_, frame))) in parts.iter_mut().zip(heads.zip(frames)) {
             *part = [head, frame.bytes].map(IoSlice::new);
         }
         match found.out.flush_with(stream, parts[..count].as_flattened_mut()) {

@@ -25,7 +25,7 @@ use crate::client::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::system::System;
 use crate::entry::{ID_ATTRIBUTE, REPLY_ATTRIBUTE, RowChange, SumMark, check_id, check_key};
-use crate::protocol::client::{ClientMessage, Condition, Conditions, Publish, ServerMessage};
+use crate::protocol::client::{ClientMessage, Condition, Conditions, Publish, PublishKind, ServerMessage};
 
 /// A write takes no more frames after this many bytes. Those that the socket doesn't accept are copied.
 const WRITE_BYTES: usize = 256 << 10;
@@ -266,8 +266,17 @@ impl Core {
             self.was_refused = false;
             match &self.mode {
                 Mode::Stream => {
-                    let service = self.calls.as_ref().map(|calls| calls.service.as_str());
-                    links.publish(link, service, self.frames.iter().map(publish));
+                    let knows_parts = self.frames.iter().find(|frame| frame.is_part).is_some_and(|part| {
+                        links
+                            .check_known(link, &ClientMessage::PublishPart { publish: publish(part) })
+                            .is_ok()
+                    });
+                    let kind = |frame: &Frame| match &self.calls {
+                        Some(calls) => PublishKind::Call { service: &calls.service },
+                        None if frame.is_part && knows_parts => PublishKind::Part,
+                        None => PublishKind::Publish,
+                    };
+                    links.publish(link, self.frames.iter().map(|frame| (kind(frame), publish(frame))));
                 }
                 &Mode::CompareAndSet(if_offset) => {
                     links.send(

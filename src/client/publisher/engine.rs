@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::core::Core;
 use super::event::Event;
-use super::outbox::{FRAME_BYTES, Outbox, forget_offsets};
+use super::outbox::{FRAME_BYTES, Outbox, WINDOW_BYTES, WINDOW_EVENTS, forget_offsets};
 use super::waiters::Waiters;
 use super::worker::{LINGER, LastWork, State, Worker};
 use crate::base::clock::NS_PER_MS;
@@ -22,10 +22,6 @@ use crate::client::links::Links;
 use crate::client::requests::queue::{Queue, SHORT_WAIT, TURN_MAX};
 use crate::protocol::client::Purpose;
 
-/// Default window: the default credit of a node.
-const WINDOW_EVENTS: usize = 16_384;
-/// Bytes of events without an acknowledgement, or one larger event.
-const WINDOW_BYTES: usize = 8 << 20;
 /// Runs of acknowledgements that can wait for [`Publisher::poll`](super::Publisher::poll).
 const ACKS_HELD_MAX: usize = if cfg!(test) { 100 } else { 1 << 18 };
 /// Without a thread, `send` receives answers if no other call has done that for this long.

@@ -18,10 +18,15 @@ use std::collections::VecDeque;
 
 use super::event::AckRange;
 use crate::base::ids::{Offset, Sequence};
+use crate::base::limits::EVENT_BYTES_MAX;
 use crate::client::links::Credit;
 use crate::entry::{EntryError, EventParts, EventView, checked_events, encode_event};
 use crate::protocol::client::{self, AckKind};
 
+/// Default window: the default credit of a node.
+pub(super) const WINDOW_EVENTS: usize = 16_384;
+/// Bytes of events without an acknowledgement, or one larger event.
+pub(super) const WINDOW_BYTES: usize = 8 << 20;
 /// A publisher that has this many unsent events writes them, unless it has many more in flight.
 const FRAME_EVENTS_MIN: usize = 64;
 /// Most event bytes in one publish frame, or one event that is larger.
@@ -34,6 +39,8 @@ struct Slot {
     bytes: u32,
     /// The event was sent on any connection. A rewind doesn't clear this.
     was_sent: bool,
+    /// The next event belongs to the same batch, and should get the next offset.
+    is_continued: bool,
     acked: Option<Acked>,
 }
 
@@ -68,6 +75,8 @@ struct ChunkPlace {
 pub(super) struct Frame {
     pub(super) count: usize,
     pub(super) bytes: usize,
+    /// The node holds the frame until the rest of its batch arrives.
+    pub(super) is_part: bool,
     chunk: usize,
     start: usize,
 }
@@ -96,6 +105,11 @@ pub(super) struct Outbox {
     cursor_bytes: usize,
     awaiting_events: usize,
     awaiting_bytes: usize,
+    /// The parts that the node holds.
+    held_events: usize,
+    held_bytes: usize,
+    /// The events that are pushed now are not the last of their batch.
+    pub(super) is_within_batch: bool,
     /// The first event that a node has answered with [`AckKind::NotStored`].
     pub(super) not_stored: Option<u64>,
     /// No event from this sequence on is refused for its id.
@@ -118,6 +132,9 @@ impl Outbox {
             cursor_bytes: 0,
             awaiting_events: 0,
             awaiting_bytes: 0,
+            held_events: 0,
+            held_bytes: 0,
+            is_within_batch: false,
         }
     }
 
@@ -184,7 +201,12 @@ impl Outbox {
             return Err(EntryError::TooLarge { what: "an event", bytes, limit: bytes_max });
         }
         self.len_bytes += bytes;
-        self.slots.push_back(Slot { bytes: bytes as u32, was_sent: false, acked: None });
+        self.slots.push_back(Slot {
+            bytes: bytes as u32,
+            was_sent: false,
+            is_continued: self.is_within_batch,
+            acked: None,
+        });
         Ok(sequence)
     }
 
@@ -220,6 +242,14 @@ impl Outbox {
         if count == 0 {
             return None;
         }
+        // The end of a batch must not wait in the node for the rest of the next one.
+        let mut taken = self.slots.range(self.cursor..self.cursor + count);
+        if let Some(last) = taken.rposition(|slot| !slot.is_continued) {
+            let later = self.slots.range(self.cursor + last + 1..self.cursor + count);
+            bytes -= later.map(|slot| slot.bytes as usize).sum::<usize>();
+            count = last + 1;
+        }
+        let is_part = self.hold(count, bytes, credit);
         for slot in self.slots.range_mut(self.cursor..self.cursor + count) {
             slot.was_sent = true;
             if slot.acked.is_none() {
@@ -230,7 +260,17 @@ impl Outbox {
         self.cursor += count;
         self.cursor_bytes += bytes;
         self.cursor_at.byte += bytes;
-        Some(Frame { count, bytes, chunk, start })
+        Some(Frame { count, bytes, is_part, chunk, start })
+    }
+
+    /// Decides whether the node holds the next frame. Held events get no answer, so the credit and the window must allow one more event.
+    fn hold(&mut self, count: usize, bytes: usize, credit: &Credit) -> bool {
+        let is_held = self.slots[self.cursor + count - 1].is_continued
+            && self.held_events + count < credit.events.min(WINDOW_EVENTS)
+            && self.held_bytes + bytes + EVENT_BYTES_MAX <= credit.bytes.min(WINDOW_BYTES);
+        self.held_events = if is_held { self.held_events + count } else { 0 };
+        self.held_bytes = if is_held { self.held_bytes + bytes } else { 0 };
+        is_held
     }
 
     pub(super) fn events_of(&self, frame: &Frame) -> &[u8] {
@@ -244,6 +284,8 @@ impl Outbox {
         self.cursor_at = ChunkPlace { chunk: 0, byte: self.head };
         self.awaiting_events = 0;
         self.awaiting_bytes = 0;
+        self.held_events = 0;
+        self.held_bytes = 0;
     }
 
     /// Records acknowledgements. Duplicates below `first_new` are repeated events of the caller.

@@ -50,13 +50,14 @@ impl Publisher {
             .is_ok_and(|engine| engine.outbox().next_sequence() < engine.queue.requests.first_new_sequence)
     }
 
-    /// Like [`send`](Self::send), but the first event waits for others, so that a small batch needs only one entry. The publisher
-    /// gets no thread: call [`poll`](Self::poll) afterwards.
-    pub(crate) fn add(&mut self, event: Event<'_>) -> Result<u64, Error> {
+    /// Like [`send`](Self::send), for an event of a batch. Its events get consecutive offsets, unless they exceed the window, or the leader
+    /// changes. The publisher gets no thread: call [`poll`](Self::poll) after the last one.
+    pub(crate) fn add(&mut self, event: Event<'_>, is_last: bool) -> Result<u64, Error> {
         let mut engine = self.handle.lock()?;
+        engine.queue.requests.outbox.is_within_batch = !is_last;
         let outbox = engine.outbox();
-        let fills_frame =
-            outbox.unsent_events() + 1 >= outbox.frame_events() || outbox.unsent_bytes() >= FRAME_BYTES;
+        let fills_frame = (is_last && outbox.unsent_events() + 1 >= outbox.frame_events())
+            || outbox.unsent_bytes() >= FRAME_BYTES;
         // `send` reads the clock, which is worthwhile only once for each frame.
         if fills_frame || engine.is_window_full() {
             return Ok(engine.send(&event, Timing::Now, self.acks.len())?.0);

@@ -259,8 +259,8 @@ impl<'a> Publishing<'a> {
         let producer = &mut active.producer;
         let first_sequence = producer.publisher.next_sequence();
         // `Batch::records` has checked all records, so no error is dropped here.
-        for record in records.iter().map_while(Result::ok) {
-            with_event(&partition.topic, &record, |event| producer.publisher.add(event))?;
+        for (number, record) in (1..).zip(records.iter().map_while(Result::ok)) {
+            with_event(&partition.topic, &record, |event| producer.publisher.add(event, number == batch.count))?;
         }
         let end = first_sequence + batch.count;
         if producer.publisher.next_sequence() != end {
@@ -406,8 +406,10 @@ impl<'a> Publishing<'a> {
                     return Err(bad_answer("acknowledgements out of order").into());
                 }
                 let request = &mut self.pending[request_number - self.first_number];
-                if ack.sequence == first_sequence {
-                    request.batches[batch_index].value = Ok(ack.offset);
+                // A client adds each record's number to the first offset. If that would be wrong, it gets no offset.
+                let first_offset = ack.offset.and_then(|offset| offset.checked_sub(ack.sequence - first_sequence));
+                if let Ok(reported) = &mut request.batches[batch_index].value {
+                    *reported = first_offset.filter(|_| ack.sequence == first_sequence || first_offset == *reported);
                 }
                 if ack.sequence == last_sequence {
                     producer.recent.note_acknowledged(last_sequence);

@@ -215,7 +215,7 @@ pub fn init_producer_id(w: &mut Writer, id: Result<i64, Code>) {
     w.throttle_since(0).code(id.err()).i64(id.unwrap_or(-1)).i16(id.map_or(-1, |_| 0));
 }
 
-/// The first offset of a batch. `None`: the batch is a duplicate, and the cluster no longer knows its offset.
+/// The first offset of a batch. `None`: its offsets are not consecutive, or it is a duplicate whose offsets are forgotten.
 pub type Produced = Result<Option<u64>, Refusal>;
 
 pub fn produce(w: &mut Writer, batches: &mut [Partition<String, Produced>]) {

@@ -47,6 +47,7 @@ pub use permission::Permission;
 pub use producers::{PRODUCERS_PAGE_MAX, ProducerRow};
 pub use publish::{
     AckKind, AckRun, EventsError, ProducerOpened, Publish, PublishAck, PublishError, PublishErrorCode,
+    PublishKind,
 };
 pub use query::QueryOutcome;
 pub use service::{CompareOutcome, CompareRequest, Replies, ReplyKind, ReplyView};
@@ -328,6 +329,8 @@ wire_messages! {
         PUBLISH_TOGETHER => PublishTogether { conditions: Conditions<'a>, publish: Publish<'a> },
         /// Publishes calls of this service. From now on, [`ServerMessage::Replies`] replaces the acknowledgements on this connection.
         CALL => Call { service: &'a str as name(PRODUCER_NAME_BYTES_MAX), publish: Publish<'a> },
+        /// The node holds these events until the next `Publish`, and then gives all of them consecutive offsets.
+        PUBLISH_PART => PublishPart { publish: Publish<'a> },
         /// Leader only. The reply is [`ServerMessage::StatesCompared`].
         COMPARE_STATES => CompareStates { request_id: u64, request: CompareRequest },
     }
@@ -552,7 +555,9 @@ impl<'a> ClientMessage<'a> {
             | Self::OffsetAt { .. }
             | Self::WindowEnd { .. } => (&[Control], Permission::None),
             Self::OpenProducer { name, .. } => (&[Publisher], Permission::OpenProducer(name)),
-            Self::Publish(publish) => (&[Publisher], Permission::Publish(*publish)),
+            Self::Publish(publish) | Self::PublishPart { publish } => {
+                (&[Publisher], Permission::Publish(*publish))
+            }
             Self::DeleteProducer { name, .. } => (&[Publisher, Control], Permission::UseProducer(name)),
             Self::Subscribe(subscribe) => (&[Subscriber], Permission::Read(subscribe.filter)),
             // A consumer reads through a subscription, whose topics are checked separately.
@@ -645,6 +650,7 @@ impl<'a> ClientMessage<'a> {
             Self::Advance(advance) => advance.request_id,
             Self::Hello(_)
             | Self::Publish(_)
+            | Self::PublishPart { .. }
             | Self::Call { .. }
             | Self::PublishIf { .. }
             | Self::PublishTogether { .. }

@@ -195,12 +195,24 @@ impl PublishAck<'_> {
     }
 }
 
+/// The message in which a publisher sends a frame of events.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PublishKind<'a> {
+    Publish,
+    Part,
+    Call { service: &'a str },
+}
+
 impl<'a> Publish<'a> {
-    /// Appends the frame without its events. The caller then sends [`Publish::bytes`]. With a `service`, it is a frame of calls.
-    pub fn encode_head(&self, service: Option<&str>, group: GroupId, checksum: Checksum, out: &mut Vec<u8>) {
-        let kind = if service.is_some() { kind::CALL } else { kind::PUBLISH };
-        let mut frame = FrameWriter::begin(out, kind, group).with(checksum);
-        if let Some(service) = service {
+    /// Appends the frame without its events. The caller then sends [`Publish::bytes`].
+    pub fn encode_head(&self, kind: PublishKind<'_>, group: GroupId, checksum: Checksum, out: &mut Vec<u8>) {
+        let code = match kind {
+            PublishKind::Publish => kind::PUBLISH,
+            PublishKind::Part => kind::PUBLISH_PART,
+            PublishKind::Call { .. } => kind::CALL,
+        };
+        let mut frame = FrameWriter::begin(out, code, group).with(checksum);
+        if let PublishKind::Call { service } = kind {
             put_text(&mut frame, service, PRODUCER_NAME_BYTES_MAX);
         }
         Self { bytes: &[], ..*self }.put(&mut frame);

@@ -13,7 +13,7 @@ use crate::protocol::frame::{ProtocolError, kind, split_frame};
 
 #[test]
 fn errors_name_unknown_and_reserved_kinds() {
-    for (kind, name) in [(0x58, "reserved for clients"), (0xff, "unknown"), (kind::APPEND, "append")] {
+    for (kind, name) in [(0x59, "reserved for clients"), (0xff, "unknown"), (kind::APPEND, "append")] {
         let bytes = raw_frame(kind, b"", b"");
         let frame = split_frame(&bytes).unwrap().unwrap().0;
         let error = ClientMessage::decode(frame).unwrap_err();
@@ -86,11 +86,15 @@ fn head_and_events_are_a_publish_frame() {
     let bytes = events(3);
     let publish = Publish { producer_id: ProducerId(1), epoch: Epoch(2), event_count: 3, bytes: &bytes };
     let call = ClientMessage::Call { service: "book", publish };
-    for (service, message) in [(None, ClientMessage::Publish(publish)), (Some("book"), call)] {
+    for (kind, message) in [
+        (super::PublishKind::Publish, ClientMessage::Publish(publish)),
+        (super::PublishKind::Part, ClientMessage::PublishPart { publish }),
+        (super::PublishKind::Call { service: "book" }, call),
+    ] {
         let mut whole = Vec::new();
         let mut parts = Vec::new();
         message.encode(GroupId(0), &mut whole);
-        publish.encode_head(service, GroupId(0), crate::protocol::frame::Checksum::Used, &mut parts);
+        publish.encode_head(kind, GroupId(0), crate::protocol::frame::Checksum::Used, &mut parts);
         parts.extend(&bytes);
         assert_eq!(parts, whole);
     }

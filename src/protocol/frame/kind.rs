@@ -11,8 +11,8 @@
 //! | `0x2b-0x2e` | standby nodes and the archive |
 //! | `0x2f-0x33` | further reports |
 //! | `0x34-0x3f` | reserved for nodes |
-//! | `0x40-0x57`, `0x60-0x7f` | client to node |
-//! | `0x58-0x5f` | reserved for clients |
+//! | `0x40-0x58`, `0x60-0x7f` | client to node |
+//! | `0x59-0x5f` | reserved for clients |
 //! | `0x80-0xad` | node to client |
 //! | `0xae-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
@@ -31,7 +31,7 @@ macro_rules! kinds {
             match kind {
                 $($code => $name,)*
                 0x23..=0x3f => "reserved for nodes",
-                0x58..=0x7f => "reserved for clients",
+                0x59..=0x7f => "reserved for clients",
                 0xab..=0xbf => "reserved for answers",
                 _ => "unknown",
             }
@@ -120,6 +120,7 @@ kinds! {
     LATENCY_QUERY = 0x55, "latency_query";
     ADD_MEMBER = 0x56, "add_member";
     COPY = 0x57, "copy";
+    PUBLISH_PART = 0x58, "publish_part";
     OPEN_CONSUMER = 0x60, "open_consumer";
     ADVANCE = 0x61, "advance";
     DELETE_CONSUMER = 0x63, "delete_consumer";
@@ -196,9 +197,9 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x33 | 0x40..=0x57 | 0x60..=0x7f | 0x80..=0xad), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x33 | 0x40..=0x58 | 0x60..=0x7f | 0x80..=0xad), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
-        assert_eq!(super::name(0x58), "reserved for clients");
+        assert_eq!(super::name(0x59), "reserved for clients");
     }
 }

@@ -83,7 +83,7 @@ impl<C: Clock> Publishing<C> {
     /// Appends the deletes and delayed events of the answer's rows, and returns 1 if it has used an answer. A skipped row stays in the
     /// tables, so a later question finds it.
     pub fn expire_rows(&mut self, now: ClockTimes, cx: &mut Context) -> usize {
-        if self.due.answer.is_none() || !accepts_events(cx) || !self.has_capacity(cx) {
+        if self.due.answer.is_none() || !accepts_events(cx) || !self.has_capacity_between_frames(cx) {
             return 0;
         }
         assert!(self.due.is_open, "changes of rows are recorded until the answer is used");

@@ -245,6 +245,15 @@ impl<C: Clock> Publishing<C> {
         cx.reply_backlog.is_empty() && (!accepts_events(cx) || can_append())
     }
 
+    /// Whether outputs, timers and transactions are taken now. They must not come between the events of a frame.
+    pub fn has_capacity_between_frames(&self, cx: &Context) -> bool {
+        !self.has_unfinished_frame() && self.has_capacity(cx)
+    }
+
+    pub const fn has_unfinished_frame(&self) -> bool {
+        self.batch.unfinished.is_some()
+    }
+
     /// Takes more events of the frame that did not fit into its turn. False if there is none.
     pub fn resume_events(&mut self, cx: &mut Context) -> bool {
         let Some(UnfinishedFrame { frame, taken_bytes }) = self.batch.unfinished.take() else { return false };

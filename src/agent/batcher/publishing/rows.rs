@@ -171,7 +171,7 @@ impl<C: Clock> Publishing<C> {
     pub fn finish_conditions(&mut self, cx: &mut Context) -> usize {
         let mut work = 0;
         while !self.conditions.answered.is_empty()
-            && self.has_capacity(cx)
+            && self.has_capacity_between_frames(cx)
             && let Some(Verdict { number, holds }) = self.conditions.answered.pop_front()
         {
             work += 1;

@@ -40,7 +40,7 @@ impl<C: Clock> Publishing<C> {
 
     /// Whether this leader can append an entry of its own now.
     pub fn can_append(&self, cx: &Context) -> bool {
-        accepts_events(cx) && self.has_capacity(cx)
+        accepts_events(cx) && self.has_capacity_between_frames(cx)
     }
 
     /// Adds the outputs to the open batch if they are the next ones. Otherwise the log has them, or the next leader writes them.

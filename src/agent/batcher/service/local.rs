@@ -275,7 +275,7 @@ impl Services {
         let Some(local) = &mut self.local else { return 0 };
         let mut work = 0;
         while work < cx.settings.limits.requests_limit
-            && publishing.has_capacity(cx)
+            && publishing.has_capacity_between_frames(cx)
             && let Some((term, outputs)) = local.rings.outputs.pop()
         {
             work += 1;

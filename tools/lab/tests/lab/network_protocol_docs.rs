@@ -112,6 +112,7 @@ fn previous_release_knows_each_message() {
         Vec::from_iter(unknown.iter().map(|(_, name)| *name)),
         [
             "state_vote",
+            "publish_part",
             "change_ids",
             "list_ids",
             "get_binding",

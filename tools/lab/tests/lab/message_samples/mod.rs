@@ -82,6 +82,9 @@ pub fn samples() -> Vec<(String, Vec<u8>)> {
     ClientMessage::Call { service: "ledger", publish }.encode(GROUP, &mut bytes);
     all.push(("call".to_owned(), bytes));
     let mut bytes = Vec::new();
+    ClientMessage::PublishPart { publish }.encode(GROUP, &mut bytes);
+    all.push(("publish_part".to_owned(), bytes));
+    let mut bytes = Vec::new();
     ClientMessage::PublishIf { if_offset: Offset(1707), publish }.encode(GROUP, &mut bytes);
     all.push(("publish_if".to_owned(), bytes));
     all.push(("publish_together".to_owned(), encode_transaction(publish)));
