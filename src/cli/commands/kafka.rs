@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 
 use crate::base::address::Address;
 use crate::base::heap::release_free_memory;
@@ -22,7 +22,7 @@ use crate::node::raise_file_limit;
 
 #[derive(Args)]
 #[command(
-    after_help = "A topic has one partition, and by default every valid name can be used. There are no transactions, and no topic is compacted.\n\
+    after_help = "A topic has up to 64 partitions. There are no transactions, and no topic is compacted.\n\
 Without --logins, all clients have the permissions of --tls-cert."
 )]
 pub struct KafkaOptions {
@@ -43,14 +43,14 @@ pub struct KafkaOptions {
     /// Also accept events, create topics and delete groups
     #[arg(long)]
     pub allow_publish: bool,
-    /// Keep a created topic as long as its retention.ms says, and a compacted one for ever, as `tercet topic keep` does
+    /// Let clients keep a topic for longer than the log does, with retention.ms or compaction
     #[arg(long, requires = "allow_publish")]
     pub allow_keep: bool,
     /// Let administrators delete topics
     #[arg(long, requires = "allow_publish")]
     pub allow_delete: bool,
-    /// As in Kafka, a topic without events is unknown until a client creates it. Use this with --allow-keep
-    #[arg(long)]
+    /// As in Kafka, a topic without events is unknown until a client creates it. Use false for topics that only Tercet's clients write
+    #[arg(long, value_name = "BOOL", default_value_t = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub strict_topics: bool,
     /// File with a section for each login, which has a `password` and a `tls_cert`. Clients log in with SASL PLAIN
     #[arg(long, value_name = "FILE")]
@@ -106,11 +106,6 @@ pub fn run(options: &KafkaOptions) -> Outcome {
         connections_max,
     };
     let _http = serve(&gateway, &ports, release_free_memory).map_err(Failure::usage)?;
-    if options.allow_keep && !options.strict_topics {
-        print_stderr(format_args!(
-            "warning: every topic seems to exist, so programs that ask first never create theirs, and get no rule; add --strict-topics"
-        ));
-    }
     let mode = if options.allow_publish { "" } else { " (read-only; --allow-publish also accepts events)" };
     print_stderr(format_args!("kafka is ready: {listen}{mode}"));
 

@@ -19,11 +19,12 @@ use super::allowed::AllowedTopics;
 use super::created::CreatedTopics;
 use super::ends::Ends;
 use super::facts::KnownFacts;
+use super::partitions::KnownCounts;
 use super::reset_guard::ResetGuard;
 use super::warnings::warn;
 use crate::base::checksum::hash64;
 use crate::client::{Cluster, Error, PositionStore};
-use crate::kafka::wire::Code;
+use crate::kafka::wire::{Code, Partition};
 
 /// How long a batch can wait for its commit.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,24 +42,26 @@ pub struct Account {
     /// The high watermarks of the topics that this account may read.
     pub ends: Arc<Ends>,
     pub created: CreatedTopics,
+    pub counts: KnownCounts,
     pub facts: KnownFacts,
     /// The topics that the nodes have already let this account publish. `produce.rs` sends the first batch for any other topic alone.
     pub writable: AllowedTopics,
     /// The login was changed or removed. `logins.rs` sets this flag, and the account's connections then close.
     pub is_revoked: AtomicBool,
-    pub aged_positions: Mutex<AgedPositions>,
+    aged: Mutex<AgedOffsets>,
+    /// The offset up to which `gaps.rs` has scanned all topics of this gateway.
+    pub scanned_until: AtomicU64,
     /// Each store is opened at its first use.
     stores: [Mutex<Option<PositionStore>>; STORES],
     /// For a login: the account of the gateway's own certificate, if it has one.
     of_gateway: Option<Arc<Self>>,
 }
 
-/// The positions of groups without members that would soon hold back a retention by age.
+/// The offsets that a retention by age will reach soon.
 #[derive(Default)]
-pub struct AgedPositions {
-    /// Positions before this offset are due to move on.
-    pub before: u64,
-    pub next_update: Duration,
+struct AgedOffsets {
+    before: u64,
+    next_update: Duration,
 }
 
 /// What a login must be allowed to do with a topic, so that the gateway uses its own certificate for it.
@@ -85,11 +88,13 @@ impl Account {
                 of_gateway.as_ref().map(|it| Arc::clone(&it.ends)),
             )),
             created: CreatedTopics::new(&cluster),
+            counts: KnownCounts::default(),
             facts: KnownFacts::new(&cluster),
             writable: AllowedTopics::new(&cluster),
             cluster,
             is_revoked: AtomicBool::new(false),
-            aged_positions: Mutex::default(),
+            aged: Mutex::default(),
+            scanned_until: AtomicU64::new(0),
             stores: Default::default(),
             of_gateway,
         }
@@ -97,6 +102,10 @@ impl Account {
 
     pub fn of_gateway(&self) -> Option<&Self> {
         self.of_gateway.as_deref()
+    }
+
+    pub fn share_of_gateway(&self) -> Option<Arc<Self>> {
+        self.of_gateway.clone()
     }
 
     /// The gateway's account, and then this one. Each can have permissions that the other lacks.
@@ -148,6 +157,27 @@ impl Account {
 
     pub fn check_readable(&self, topic: &str) -> Result<(), Code> {
         self.ends.check_readable(topic).map_err(|error| read_error(&error))
+    }
+
+    /// Fails unless the topic has this partition, and the account may read it.
+    pub fn check_partition<T>(&self, partition: &Partition<&str, T>) -> Result<(), Code> {
+        partition.check().map_err(|refusal| refusal.code)?;
+        self.check_readable(partition.topic)?;
+        let exists = self.has_partition(partition).map_err(|error| read_error(&error))?;
+        exists.then_some(()).ok_or(Code::UnknownTopicOrPartition)
+    }
+
+    /// Positions and scans before the returned offset are due to move on. After a burst, an offset in the newer half of the log can be too
+    /// old. So twice within the retention's age, all offsets before the log's end become due.
+    pub fn first_recent_offset(&self, age_ms: Option<u64>) -> u64 {
+        let now = self.cluster.now();
+        let mut aged = self.aged.lock();
+        let watermarks = self.ends.watermarks();
+        if let Some(age_ms) = age_ms.filter(|_| now >= aged.next_update && watermarks.log_end > aged.before) {
+            aged.before = watermarks.log_end;
+            aged.next_update = now + Duration::from_millis(age_ms / 2);
+        }
+        aged.before.max(watermarks.middle())
     }
 
     /// Runs `work` with the store of a group's positions.

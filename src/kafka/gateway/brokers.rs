@@ -2,14 +2,17 @@
 //!
 //! Kafka clients expect a leader for each topic and a coordinator for each group. Gateways hold no election. Each hashes the name
 //! with the id of every gateway that answers, and takes the highest hash (rendezvous hashing). A hash modulo the number of gateways
-//! would move most groups at each failure. Only `is_up` changes after the start.
+//! would move most groups at each failure. Only the results of the checks change after the start.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
 
 use super::{BadOptions, Options};
 use crate::base::address::Address;
 use crate::base::checksum::{crc32, hash64};
 use crate::kafka::wire::response::Broker;
+use crate::kafka::wire::{Code, Refusal};
 
 pub struct Brokers {
     /// All gateways, sorted by address. `addresses` and `is_up` have the same order.
@@ -17,7 +20,9 @@ pub struct Brokers {
     pub addresses: Vec<String>,
     /// The results of the checks in `server/checks.rs`. A gateway counts as up until a check fails.
     is_up: Vec<AtomicBool>,
-    /// The place of this gateway in the three lists.
+    /// `None`: that gateway has not answered yet.
+    has_partitions: Mutex<Vec<Option<bool>>>,
+    /// The place of this gateway in these lists.
     own: usize,
 }
 
@@ -60,6 +65,7 @@ impl Brokers {
         Self {
             all: addresses.iter().map(broker).collect(),
             is_up: addresses.iter().map(|_| AtomicBool::new(true)).collect(),
+            has_partitions: Mutex::new(vec![None; addresses.len()]),
             own: addresses.partition_point(|address| *address < own),
             addresses: addresses.iter().map(ToString::to_string).collect(),
         }
@@ -86,6 +92,23 @@ impl Brokers {
     /// The places of the other gateways.
     pub fn others(&self) -> impl Iterator<Item = usize> {
         (0..self.all.len()).filter(|place| *place != self.own)
+    }
+
+    pub fn note_partitions(&self, place: usize, has_partitions: bool) {
+        self.has_partitions.lock()[place] = Some(has_partitions);
+    }
+
+    /// Fails unless each gateway knows partitions. An older one would serve all records of a topic as partition 0.
+    pub fn check_partitions(&self) -> Result<(), Refusal> {
+        let all = self.has_partitions.lock();
+        let Some(place) = self.others().find(|place| all[*place] != Some(true)) else { return Ok(()) };
+        let address = &self.addresses[place];
+        Err(match all[place] {
+            Some(_) => Code::PolicyViolation.because(format!("gateway {address} has no partitions; upgrade it")),
+            None => Code::RequestTimedOut.because(format!(
+                "gateway {address} has not answered, and may have no partitions; start it, or remove it from --gateways"
+            )),
+        })
     }
 
     /// Returns whether that gateway was up before.

@@ -1,45 +1,68 @@
 //! The topics that clients have created. They are rows of a table, so all gateways agree, and they outlast their events.
 //!
-//! If the table is full or forbidden, a retry would not help. Such a topic exists only at this gateway, until the table takes it.
+//! A row is a JSON object of texts: the topic's settings, and its number of partitions. One compare-and-set changes both.
 //!
-//! `add`, `replace` and `remove` write the table `kafka/topics` in the cluster, with compare-and-set. All other state is in memory.
+//! `replace` and `remove` write the table `kafka/topics` in the cluster. All other state is in memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::warnings::warn;
 use crate::base::text::shown;
-use crate::client::{Cluster, Error, Table};
-use crate::kafka::wire::is_valid_topic;
+use crate::client::{Cluster, Error, Row, Table};
+use crate::kafka::wire::{PARTITIONS_MAX, is_valid_topic};
 
 /// Kafka allows no topic with this name, so Kafka clients don't see the table.
-const TABLE: &str = "kafka/topics";
+pub const TABLE: &str = "kafka/topics";
+/// Kafka has no setting with this name.
+const PARTITIONS: &str = "tercet.partitions";
 /// The longest time that a request waits for the table.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// Requests get the last error for this time. Otherwise each request would wait for the timeouts of all earlier requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Replaces `RETRY_INTERVAL` after an error that only an operator can end (`is_lasting`).
 const LASTING_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-const WRITTEN_MAX: usize = 100_000;
 
-/// The settings of a topic. Its row stores them as a JSON object.
 pub type TopicSettings = BTreeMap<String, String>;
 
-#[derive(Clone, Default)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Created {
     pub settings: TopicSettings,
+    pub partitions: i32,
     /// The offset of its row. `None`: it has none.
     pub version: Option<u64>,
+    /// Release 0.5 has written the row, and may have accepted a retention without a rule.
+    pub is_of_previous_release: bool,
 }
 
-/// A topic that the table has not taken. Its client was told that it exists.
-#[derive(Clone)]
-pub struct Unstored {
-    pub settings: TopicSettings,
-    /// The topic's start offset when it was created. A higher start means that it was deleted since.
-    pub start: u64,
+impl Default for Created {
+    fn default() -> Self {
+        Self { settings: TopicSettings::new(), partitions: 1, version: None, is_of_previous_release: false }
+    }
+}
+
+impl Created {
+    fn parse(row: &Row) -> Result<Self, Error> {
+        let invalid = || {
+            let topic = shown(&row.key);
+            Error::BadName(format!(
+                "the row '{topic}' of the table '{TABLE}' is not valid; correct it, or delete it"
+            ))
+        };
+        let mut settings: TopicSettings = serde_json::from_slice(&row.value).map_err(|_| invalid())?;
+        let count = settings.remove(PARTITIONS);
+        let partitions = count.as_ref().map_or(Some(1), |count| count.parse().ok());
+        let partitions =
+            partitions.filter(|count| (1..=PARTITIONS_MAX).contains(count)).ok_or_else(invalid)?;
+        Ok(Self { settings, partitions, version: Some(row.offset), is_of_previous_release: count.is_none() })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut all = self.settings.clone();
+        all.insert(PARTITIONS.to_owned(), self.partitions.to_string());
+        serde_json::to_vec(&all).expect("these are texts")
+    }
 }
 
 pub struct CreatedTopics {
@@ -47,12 +70,6 @@ pub struct CreatedTopics {
     /// A full table can still be read, so reads and writes remember their errors separately.
     reader: Mutex<Access>,
     writer: Mutex<Access>,
-    /// The topics that this gateway has seen in the table. A Metadata request for such a topic needn't try to add its row.
-    seen: Mutex<BTreeSet<String>>,
-    /// The topics that clients have written since the last check of their retention.
-    pub written: Mutex<BTreeSet<String>>,
-    /// The created topics that have no row yet. `topics/create.rs` adds them, and retries their rows.
-    pub unstored: Mutex<BTreeMap<String, Unstored>>,
 }
 
 /// A client of the table, which is opened at its first use, and the client's last error.
@@ -84,76 +101,32 @@ pub fn is_lasting(error: &Error) -> bool {
     }
 }
 
-/// `None`: the table can't be used, and a retry would not help. That is logged.
-pub fn unless_lasting<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(error) if is_lasting(&error) => {
-            warn(format_args!(
-                "cannot use the table '{TABLE}', so topics without events may be unknown: {error}"
-            ));
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
-}
-
 impl CreatedTopics {
     pub fn new(cluster: &Cluster) -> Self {
         Self {
             cluster: cluster.clone().with_timeout(TIMEOUT),
             reader: Mutex::default(),
             writer: Mutex::default(),
-            seen: Mutex::default(),
-            written: Mutex::default(),
-            unstored: Mutex::default(),
         }
     }
 
-    pub fn list(&self) -> Result<BTreeMap<String, TopicSettings>, Error> {
-        let mut all = BTreeMap::new();
-        for row in self.with_table(&self.reader, |table| table.list(""))? {
-            if let Some(topic) = str::from_utf8(&row.key).ok().filter(|topic| is_valid_topic(topic)) {
-                all.insert(topic.to_owned(), parse_settings(topic, &row.value));
-            }
-        }
-        *self.seen.lock() = all.keys().cloned().collect();
-        Ok(all)
-    }
-
-    /// Notes the topic for the check of retention in `topics/unkept.rs`. A producer can write a topic without creating it.
-    pub fn note_written(&self, topic: &str) {
-        let mut written = self.written.lock();
-        if written.len() < WRITTEN_MAX && !written.contains(topic) {
-            written.insert(topic.to_owned());
-        }
-    }
-
-    pub fn was_seen(&self, topic: &str) -> bool {
-        self.seen.lock().contains(topic)
+    /// A topic whose row is not valid has an error.
+    pub fn list(&self) -> Result<BTreeMap<String, Result<Created, Error>>, Error> {
+        let rows = self.with_table(&self.reader, |table| table.list(""))?;
+        let parse = |row: &Row| {
+            let topic = str::from_utf8(&row.key).ok().filter(|topic| is_valid_topic(topic))?;
+            Some((topic.to_owned(), Created::parse(row)))
+        };
+        Ok(rows.iter().filter_map(parse).collect())
     }
 
     pub fn read(&self, topic: &str) -> Result<Option<Created>, Error> {
-        let row = self.with_table(&self.reader, |table| table.get(topic))?;
-        Ok(row.map(|row| Created { settings: parse_settings(topic, &row.value), version: Some(row.offset) }))
+        self.with_table(&self.reader, |table| table.get(topic))?.as_ref().map(Created::parse).transpose()
     }
 
-    /// Returns whether the topic is new.
-    pub fn add(&self, topic: &str, settings: &TopicSettings) -> Result<bool, Error> {
-        // The read comes first, because even a failed compare-and-set needs an entry of the log.
-        let is_new = self.read(topic)?.is_none() && self.replace(topic, settings, None)?;
-        self.seen.lock().insert(topic.to_owned());
-        Ok(is_new)
-    }
-
-    /// Writes the topic's row if the row has this `version`, or is missing for `None`. False: the row has another version.
-    pub fn replace(
-        &self,
-        topic: &str,
-        settings: &TopicSettings,
-        version: Option<u64>,
-    ) -> Result<bool, Error> {
-        let value = serde_json::to_vec(settings).expect("these are texts");
-        self.with_table(&self.writer, |table| has_no_conflict(table.put_if(topic, value, version)))
+    /// Writes the topic's row if the row has the version of `new`, or is missing for `None`. False: the row has another version.
+    pub fn replace(&self, topic: &str, new: &Created) -> Result<bool, Error> {
+        self.with_table(&self.writer, |table| has_no_conflict(table.put_if(topic, new.encode(), new.version)))
     }
 
     /// False: the row has another version.
@@ -183,16 +156,6 @@ impl CreatedTopics {
             access.retry_at = self.cluster.now() + interval;
         })
     }
-}
-
-fn parse_settings(topic: &str, value: &[u8]) -> TopicSettings {
-    serde_json::from_slice(value).unwrap_or_else(|_| {
-        warn(format_args!(
-            "the settings of '{}' in the table '{TABLE}' have no effect; write them as an object of JSON with strings",
-            shown(topic)
-        ));
-        TopicSettings::new()
-    })
 }
 
 /// Converts the result of a compare-and-set. False: the row had another version, so nothing was written.

@@ -1,13 +1,14 @@
 //! ListOffsets: the first and the last offset of a topic, and the search by time.
 //!
 //! The first two come from the high watermarks. The nodes find a time only for the log as a whole. So a search by time reads on
-//! from there to the topic's next event.
+//! from there to the partition's next record.
 //!
 //! A request updates the account's high watermarks (`ends.rs`), and writes nothing to the cluster.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::account::{Account, TIMEOUT, read_error};
+use super::partitions::Router;
 use super::warnings::warn;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;
@@ -26,13 +27,13 @@ pub fn list_offsets<'a>(
 ) -> Vec<Partition<&'a str, Result<Found, Code>>> {
     let topics: Vec<_> = partitions.iter().filter(|it| it.check().is_ok()).map(|it| it.topic).collect();
     let updated = account.ends.update(&topics).map_err(|error| read_error(&error));
-    let find = |&Partition { topic, value: time_ms, .. }: &Partition<&str, i64>| {
-        updated.and_then(|()| account.check_readable(topic))?;
+    let find = |asked @ &Partition { topic, index, value: time_ms }: &Partition<&str, i64>| {
+        updated.and_then(|()| account.check_partition(asked))?;
         let at = |offset| Ok(Found { offset: Some(offset), timestamp_ms: None });
         match (time_ms, u64::try_from(time_ms)) {
             (LATEST, _) => at(account.ends.watermarks().end(topic)),
             (EARLIEST, _) => at(account.ends.watermarks().start(topic)),
-            (_, Ok(time_ms)) => find_time(account, topic, time_ms).map_err(|error| read_error(&error)),
+            (_, Ok(time_ms)) => find_time(account, topic, index, time_ms).map_err(|error| read_error(&error)),
             (_, Err(_)) => Err(Code::UnsupportedVersion),
         }
     };
@@ -42,8 +43,8 @@ pub fn list_offsets<'a>(
         .collect()
 }
 
-/// The topic's first event that the leader has written at this time or later.
-fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Error> {
+/// The partition's first record that the leader has written at this time or later.
+fn find_time(account: &Account, topic: &str, index: i32, time_ms: u64) -> Result<Found, Error> {
     let in_log = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
     let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(u64::MAX / NS_PER_MS));
     // Kafka's answer is the first record from that time on, even if earlier times follow.
@@ -61,7 +62,7 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     }
 
     // The high watermarks can lack archived events, so the search goes at least up to `in_log`.
-    let search = Search { account, topic, end: in_log.max(last_offset + 1) };
+    let search = Search { account, topic, index, end: in_log.max(last_offset + 1) };
     // Kafka has no error for a time whose records are deleted.
     let stored = match may_be_archived {
         true => account.cluster.find_stored_since(&[topic], time),
@@ -92,6 +93,7 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
 struct Search<'a> {
     account: &'a Account,
     topic: &'a str,
+    index: i32,
     /// The search stops before this offset.
     end: u64,
 }
@@ -112,12 +114,15 @@ impl Search<'_> {
         subscriber.end_before(self.end);
 
         let deadline = cluster.now() + TIMEOUT;
+        let mut router = Router::default();
         let mut found = Found::default();
         while found.offset.is_none()
             && let Some(left) = deadline.checked_sub(cluster.now())
             && let Some(event) = subscriber.next(left)?
         {
-            if event.written_unix_ns / NS_PER_MS >= time_ms {
+            if event.written_unix_ns / NS_PER_MS >= time_ms
+                && router.route(self.account, &event)? == self.index
+            {
                 found = Found {
                     offset: Some(event.offset),
                     timestamp_ms: Some(event.timestamp_unix_ns / NS_PER_MS),

@@ -1,11 +1,11 @@
 //! The gateway for Kafka clients (decision 0029). It is an ordinary client of the cluster, so a defect in a parser stops no node.
 //!
-//! Kafka has a log for each partition, but Tercet has one log for all topics. So a Kafka topic has one partition, whose offsets are
-//! those of the shared log, with gaps. Idempotent producers become named producers (`producers.rs`), and committed offsets become
-//! positions of consumers (`positions.rs`). Created and deleted topics are rows in tables (`topics/`).
+//! Kafka has a log for each partition, but Tercet has one log for all topics. So the offsets of a partition are those of the shared log,
+//! with gaps, and its number is an attribute (`partitions.rs`). Idempotent producers become named producers (`producers.rs`), and
+//! committed offsets become positions of consumers (`positions.rs`). Created and deleted topics are rows in tables (`topics/`).
 //!
 //! Gateways share only what the cluster stores, and any gateway can serve any topic. This file has the state that all connections of one
-//! gateway share, and its periodic tasks. Two of these write to the cluster: `advance_groups` and `check_created_topics`.
+//! gateway share, and its periodic tasks. Three of these write to the cluster: `advance_groups`, `scan_topics` and `keep_earlier_topics`.
 //!
 //! Only `server` has sockets and threads. All else answers decoded requests, and takes its time and its waits from the [`Cluster`],
 //! so the simulator runs it.
@@ -19,10 +19,12 @@ mod deletions;
 mod ends;
 mod facts;
 mod fetch;
+mod gaps;
 mod group;
 mod list_offsets;
 mod logins;
 mod offsets;
+mod partitions;
 mod pauses;
 mod positions;
 mod produce;
@@ -48,6 +50,7 @@ use self::account::Account;
 pub use self::account::TIMEOUT;
 use self::brokers::Brokers;
 use self::coordinator::Coordinator;
+use self::fetch::TopicReader;
 use self::logins::Logins;
 use self::pauses::Pauses;
 use self::producers::Producers;
@@ -56,12 +59,12 @@ pub use self::server::{Ports, serve};
 #[cfg(feature = "internals")]
 pub use self::session::Session;
 pub use self::topics::{disown_rule, read_wanted_ages};
-use super::wire::PartitionId;
 use crate::base::address::Address;
 use crate::base::budget::Budget;
-use crate::client::{Cluster, Pool, Subscriber};
+use crate::client::{Cluster, Pool};
 
 const REQUESTS_BYTES: usize = 64 << 20;
+const EXPANDED_BYTES: usize = 32 << 20;
 const RESPONSES_BYTES: usize = 32 << 20;
 /// A subscriber closes if its client fetches nothing for this time.
 const SUBSCRIBER_IDLE_MAX: Duration = Duration::from_secs(30);
@@ -79,7 +82,7 @@ pub struct Options {
     pub advertise: Option<Address>,
     pub gateways: Vec<Address>,
     pub allows_publish: bool,
-    /// The retention of a created topic becomes a rule of the archive.
+    /// A client may keep a topic for longer than the log does.
     pub allows_keep: bool,
     pub allows_delete: bool,
     /// A name without events is unknown until a client creates it.
@@ -115,7 +118,9 @@ fn count(counter: &AtomicU64, added: u64) {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct SubscriberKey {
     connection: u64,
-    partition: PartitionId,
+    topic: String,
+    /// The subscriber has passed no event from this offset on.
+    position: u64,
 }
 
 /// The state that all connections share.
@@ -132,14 +137,13 @@ pub struct Gateway {
     brokers: Brokers,
     coordinator: Coordinator,
     producers: Producers,
-    /// The subscriber of each connection and partition.
-    subscribers: Pool<SubscriberKey, Subscriber>,
+    subscribers: Pool<SubscriberKey, TopicReader>,
     /// The memory budget for large requests, which hold their share until they are answered.
     requests: Budget,
     /// The memory budget for the records of Fetch, until the client has taken them.
     responses: Budget,
-    /// One connection at a time may hold a batch that has expanded to many megabytes.
-    large_batch: Mutex<()>,
+    /// The memory budget for decompressed batches, which hold their share until they are committed.
+    expanded: Budget,
     /// The number of Produce requests that have no response yet. `stop` waits for them.
     unanswered: AtomicUsize,
     is_stopping: AtomicBool,
@@ -176,7 +180,7 @@ impl Gateway {
             subscribers: Pool::new(&cluster, options.open_max),
             requests: Budget::new(REQUESTS_BYTES),
             responses: Budget::new(RESPONSES_BYTES),
-            large_batch: Mutex::default(),
+            expanded: Budget::new(EXPANDED_BYTES),
             unanswered: AtomicUsize::new(0),
             is_stopping: AtomicBool::new(false),
             pauses: Pauses::new(cluster.now()),
@@ -238,17 +242,30 @@ impl Gateway {
         self.accounts().iter().for_each(|account| offsets::advance_empty_groups(self, account));
     }
 
-    /// Retries the rows of created topics that the table has refused. Warns of topics that retention can delete too early.
-    fn check_created_topics(&self) {
-        for account in self.accounts() {
-            if let Err(refusal) = topics::store_again(self, &account) {
+    /// The accounts for periodic work on all topics: the gateway's own one, or else those of all logins.
+    fn acting_accounts(&self) -> Vec<Arc<Account>> {
+        let all = self.accounts();
+        all.first().and_then(|login| login.share_of_gateway()).map_or(all, |own| vec![own])
+    }
+
+    /// Finds the gaps of partitions before retention reaches them. Errors are logged, and the next call tries again.
+    pub fn scan_topics(&self) {
+        for account in self.acting_accounts() {
+            if let Err(error) = gaps::scan_topics(self, &account) {
                 warnings::warn(format_args!(
-                    "some created topics still exist only at this gateway: {refusal}"
+                    "cannot scan the partitions, so quiet ones can delay retention: {error}"
                 ));
             }
-            let checked = topics::warn_of_unkept_topics(self, &account);
-            if let Some(error) = checked.err().filter(|error| !created::is_lasting(error)) {
-                warnings::warn(format_args!("cannot check that the created topics are kept: {error}"));
+        }
+    }
+
+    /// Adds the rules that gateways of release 0.5 have left out. Errors are logged, and the next call tries again.
+    fn keep_earlier_topics(&self) {
+        for account in self.acting_accounts().iter().filter(|_| self.allows_publish) {
+            if let Err(refusal) = topics::keep_earlier_topics(self, account) {
+                warnings::warn(format_args!(
+                    "cannot add the rule of a topic that release 0.5 has created: {refusal}"
+                ));
             }
         }
     }

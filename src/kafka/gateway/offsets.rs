@@ -17,6 +17,7 @@ use parking_lot::MutexGuard;
 use super::account::{Account, TIMEOUT, group_error};
 use super::coordinator::{ActiveGroup, SharedPositions};
 use super::facts::SETTINGS_AGE_MAX;
+use super::gaps::{self, Gaps};
 use super::pauses::CLIENT_TIMEOUT_MIN;
 use super::positions::{GroupName, Positions};
 use super::warnings::warn;
@@ -61,7 +62,7 @@ impl Groups<'_> {
         let check = |offset: &Partition<&str, i64>| {
             name.as_ref().map_err(|code| *code).and_then(|name| self.check_topic(name, offset))?;
             // A reader that closes after the deletion of its topic must not bring its position back.
-            let is_deleted = topics::is_deleted(self.gateway, self.account, offset.topic);
+            let is_deleted = topics::is_deleted(self.account, offset.topic);
             if is_deleted.map_err(|error| group_error(&error))? {
                 return Err(Code::UnknownTopicOrPartition);
             }
@@ -83,14 +84,14 @@ impl Groups<'_> {
 
     fn check_topic<T>(self, name: &GroupName, partition: &Partition<&str, T>) -> Result<(), Code> {
         partition.check().map_err(|refusal| refusal.code)?;
-        name.consumer(partition.topic).inspect_err(|_| {
+        name.consumer(&partition.id()).inspect_err(|_| {
             let group = shown(name.id());
             let topic = shown(partition.topic);
             warn(format_args!(
                 "the names of the group '{group}' and the topic '{topic}' are too long together; shorten one"
             ));
         })?;
-        let readable = self.account.check_readable(partition.topic);
+        let readable = self.account.check_partition(partition);
         // Both codes mean 'retry', but a request to a coordinator needs the second.
         readable.map_err(|code| if code == Code::NotLeader { Code::CoordinatorLoadInProgress } else { code })
     }
@@ -126,7 +127,7 @@ impl Groups<'_> {
                     Err(_) => check_age().and_then(|()| positions.delete(store, name, &partition))?,
                 }
             }
-            positions.commit(store, name, &valid, &self.account.ends, check_age)
+            positions.commit(store, name, &valid, self.account, check_age)
         })
     }
 
@@ -221,8 +222,8 @@ impl Groups<'_> {
             };
             if let Some(offset) = offset {
                 let log_start = ends.watermarks().start(&partition.topic);
-                let is_gap =
-                    ends.is_gap(&partition.topic, offset..log_start).map_err(|error| group_error(&error))?;
+                let is_gap = gaps::is_gap(self.account, partition, offset..log_start)
+                    .map_err(|error| group_error(&error))?;
                 offsets.insert(partition.clone(), if is_gap { offset.max(log_start) } else { offset });
             }
         }
@@ -277,8 +278,20 @@ fn lock(positions: &SharedPositions) -> Result<MutexGuard<'_, Positions>, Code> 
     positions.try_lock_for(TIMEOUT).ok_or(Code::CoordinatorLoadInProgress)
 }
 
-/// An offset up to which the topic has no event from `offset` on.
-fn skip_quiet(account: &Account, topic: &str, offset: u64) -> Option<u64> {
+/// An offset up to which the partition has no record from `offset` on. Only offsets before `first_recent` are worth a read of its gaps.
+fn skip_quiet(account: &Account, partition: &PartitionId, offset: u64, first_recent: u64) -> Option<u64> {
+    let topic = &partition.topic;
+    let of_topic = skip_quiet_topic(account, topic, offset);
+    let first = of_topic.unwrap_or(offset);
+    if first >= first_recent {
+        return of_topic;
+    }
+    // Without the table, the position stays until the next periodic call.
+    let skipped = Gaps::read(account, topic).map_or(first, |gaps| gaps.skip(partition.index, first));
+    (skipped > first).then(|| skip_quiet_topic(account, topic, skipped).unwrap_or(skipped)).or(of_topic)
+}
+
+fn skip_quiet_topic(account: &Account, topic: &str, offset: u64) -> Option<u64> {
     account.check_readable(topic).ok()?;
     let ends = &account.ends;
     let log_start = account.ends.watermarks().log_start;
@@ -297,9 +310,11 @@ pub fn advance_members(gateway: &Gateway) {
         let Ok(mut positions) = lock(&shared) else { continue };
         account.ends.update_if_due(&positions.topics());
         positions.forget_deleted(&account.ends);
+        let facts = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything());
+        let first_recent = facts.map_or(0, |facts| account.first_recent_offset(facts.retention_ms));
         // `change` logs its errors, and the next periodic call retries.
         let _ = Groups { gateway, account: &account }.change(&name, |store| {
-            positions.advance_quiet(store, &name, |topic, offset| skip_quiet(&account, topic, offset))
+            positions.advance_quiet(store, &name, |it, offset| skip_quiet(&account, it, offset, first_recent))
         });
     }
 }
@@ -338,9 +353,9 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
             continue;
         }
         account.ends.update_if_due(&partitions.iter().map(|(it, _)| &*it.topic).collect::<Vec<_>>());
-        let first_recent = first_recent_position(account, facts.retention_ms);
+        let first_recent = account.first_recent_offset(facts.retention_ms);
         partitions.retain(|(it, position)| {
-            *position < first_recent && skip_quiet(account, &it.topic, *position).is_some()
+            *position < first_recent && skip_quiet(account, it, *position, first_recent).is_some()
         });
 
         let advance = |store: &mut PositionStore| {
@@ -348,24 +363,11 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
             positions.open(store, &name, partitions.iter().map(|(it, _)| it))?;
             // These consumers were deleted meanwhile, and opening has created them again.
             positions.without_position().iter().try_for_each(|it| positions.delete(store, &name, it))?;
-            positions.advance_quiet(store, &name, |topic, offset| skip_quiet(account, topic, offset))
+            positions.advance_quiet(store, &name, |it, offset| skip_quiet(account, it, offset, first_recent))
         };
         // `with_positions` logs an error. The remaining groups then wait for the next periodic call.
         if !partitions.is_empty() && account.with_positions(name.id(), advance).is_err() {
             return;
         }
     }
-}
-
-/// Positions before the returned offset are due to move on. After a burst, a position in the newer half of the log can be too old. So
-/// twice within the retention's age, all positions before the log's end become due, and stay so until they have moved.
-fn first_recent_position(account: &Account, age_ms: Option<u64>) -> u64 {
-    let now = account.cluster.now();
-    let mut aged = account.aged_positions.lock();
-    let watermarks = account.ends.watermarks();
-    if let Some(age_ms) = age_ms.filter(|_| now >= aged.next_update && watermarks.log_end > aged.before) {
-        aged.before = watermarks.log_end;
-        aged.next_update = now + Duration::from_millis(age_ms / 2);
-    }
-    aged.before.max(watermarks.middle())
 }

@@ -1,4 +1,4 @@
-//! The committed offsets of a group are the positions of the consumers `kafka/GROUP/TOPIC`.
+//! The committed offsets of a group are the positions of the consumers `kafka/GROUP/TOPIC`, with `:n` for a partition above 0.
 //!
 //! If a group is at the end of a topic, its position moves on with the log. Otherwise a *quiet* topic, which gets no new events,
 //! would hold retention back.
@@ -19,6 +19,7 @@ use std::sync::Arc;
 use super::account::Account;
 use super::deletions::Deletions;
 use super::ends::Ends;
+use super::gaps::is_gap;
 use super::warnings::bad_answer;
 use crate::client::{ConsumerStatus, Error, OpenedConsumer, PositionChange, PositionStore};
 use crate::kafka::wire::{Code, PartitionId};
@@ -77,8 +78,8 @@ impl GroupName {
         Self::new(&account.prefix, &self.id).as_ref() == Ok(self)
     }
 
-    pub fn consumer(&self, topic: &str) -> Result<String, Code> {
-        Some(format!("{}{topic}", self.prefix))
+    pub fn consumer(&self, partition: &PartitionId) -> Result<String, Code> {
+        Some(self.consumer_of(partition))
             .filter(|name| name.len() <= NAME_BYTES_MAX)
             .ok_or(Code::InvalidGroupId)
     }
@@ -192,7 +193,7 @@ impl Positions {
         store: &mut PositionStore,
         name: &GroupName,
         offsets: &BTreeMap<PartitionId, u64>,
-        ends: &Ends,
+        account: &Account,
         check_age: impl Fn() -> Result<(), Error>,
     ) -> Result<bool, Error> {
         if !self.open(store, name, offsets.keys())? {
@@ -203,10 +204,10 @@ impl Positions {
         let mut resets = Vec::new();
         for (partition, &offset) in offsets {
             let Stored { consumer, committed } = self.opened[partition];
-            let to = ends.skip_quiet(&partition.topic, offset).unwrap_or(offset);
+            let to = account.ends.skip_quiet(&partition.topic, offset).unwrap_or(offset);
             assert!(to >= offset, "a position is at least what was committed");
             // A reset would overwrite the change of another program, so the position is reset only if the group wants events again.
-            let is_reset = offset < committed && !ends.is_gap(&partition.topic, to..consumer.position())?;
+            let is_reset = offset < committed && !is_gap(account, partition, to..consumer.position())?;
             // An advance comes first even before a reset, because only an advance notices that an operator has changed the
             // position.
             let advance = PositionChange::Advance(consumer, to.max(consumer.position()));
@@ -229,12 +230,12 @@ impl Positions {
         self.apply(store, resets)
     }
 
-    /// Moves on the positions that are at the end of their topics. `skip_quiet` says how far a topic has no event from an offset on.
+    /// Moves on the positions that are at the end of their partitions. `skip_quiet` says how far one has no record from an offset on.
     pub fn advance_quiet(
         &mut self,
         store: &mut PositionStore,
         name: &GroupName,
-        skip_quiet: impl Fn(&str, u64) -> Option<u64>,
+        skip_quiet: impl Fn(&PartitionId, u64) -> Option<u64>,
     ) -> Result<bool, Error> {
         // Idle members don't commit, so nothing else would notice a reset.
         let all = self.opened.clone();
@@ -244,7 +245,7 @@ impl Positions {
         }
         let advances = all.iter().filter_map(|(partition, &Stored { consumer, committed })| {
             let position = Some(consumer.position()).filter(|position| *position > 0)?;
-            let to = skip_quiet(&partition.topic, position).filter(|to| *to > position)?;
+            let to = skip_quiet(partition, position).filter(|to| *to > position)?;
             Some(Change {
                 partition,
                 request: PositionChange::Advance(consumer, to),
@@ -288,25 +289,41 @@ impl Positions {
 
 #[cfg(test)]
 mod tests {
-    use super::{Code, GroupName};
+    use super::{Code, GroupName, PartitionId};
     use crate::entry::validate_topic;
+
+    fn partition(topic: &str, index: i32) -> PartitionId {
+        PartitionId { topic: topic.to_owned(), index }
+    }
 
     #[test]
     fn any_group_has_a_valid_consumer() {
         for id in ["mailer", "a b", "a/b", "100%", "%20", "a*7", "ü\u{a0}\n"] {
             let name = GroupName::new("kafka/", id).unwrap();
-            let consumer = name.consumer("orders").unwrap();
+            let consumer = name.consumer(&partition("orders", 63)).unwrap();
             assert_eq!(validate_topic(&consumer), Ok(()), "{consumer}");
             assert_eq!(GroupName::of_consumer("kafka/", &consumer), Some(name));
         }
-        assert_eq!(GroupName::new("kafka/", "a b").unwrap().consumer("t").unwrap(), "kafka/a%20b/t");
+        assert_eq!(
+            GroupName::new("kafka/", "a b").unwrap().consumer(&partition("t", 0)).unwrap(),
+            "kafka/a%20b/t"
+        );
     }
 
     #[test]
     fn other_consumers_belong_to_no_group() {
-        for consumer in
-            ["mailer", "kafka/a", "kafka//t", "kafka/%4/t", "kafka/%41/t", "kafka/a/t*1", "b/kafka/a/t"]
-        {
+        for consumer in [
+            "mailer",
+            "kafka/a",
+            "kafka//t",
+            "kafka/%4/t",
+            "kafka/%41/t",
+            "kafka/a/t*1",
+            "kafka/a/t:0",
+            "kafka/a/t:01",
+            "kafka/a/t:64",
+            "b/kafka/a/t",
+        ] {
             assert_eq!(GroupName::of_consumer("kafka/", consumer), None, "{consumer}");
         }
         assert_eq!(GroupName::new("kafka/", "a").unwrap().partition_of("kafka/a/b/t"), None);
@@ -316,7 +333,7 @@ mod tests {
     fn long_names_are_refused() {
         assert_eq!(GroupName::new("kafka/", &" ".repeat(100)), Err(Code::InvalidGroupId));
         assert_eq!(
-            GroupName::new("kafka/", "a").unwrap().consumer(&"t".repeat(249)),
+            GroupName::new("kafka/", "a").unwrap().consumer(&partition(&"t".repeat(234), 1)),
             Err(Code::InvalidGroupId)
         );
     }

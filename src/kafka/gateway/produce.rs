@@ -9,7 +9,7 @@
 //! connection.
 //!
 //! In the cluster, this file opens and closes producers, and publishes events. In memory, it changes state that connections share: the
-//! pool, the gateway's counters, and the account's lists of written and writable topics.
+//! pool, the gateway's counters, and the account's list of writable topics.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -30,8 +30,12 @@ use crate::kafka::wire::{
 
 /// This number of requests of a connection can wait for their commit.
 const PENDING_MAX: usize = 64;
-/// Any number of connections can expand a batch to this size at the same time.
+/// Most batches expand to less than this, so a decompression first takes only this much of the budget.
 const SMALL_BATCH_BYTES: usize = 2 << 20;
+/// The batches of one request may expand to this size together. Failed attempts count too.
+const EXPANDED_BYTES_MAX: usize = 64 << 20;
+/// Longer than other batches can wait for their commit.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(15);
 const RESTARTED_MAX: usize = 10_000;
 const PERMIT_PAUSE: Duration = Duration::from_millis(5);
 
@@ -42,6 +46,8 @@ pub enum PublishError {
     Cluster(#[from] Error),
     #[error("all publishers of this gateway are in use; start more gateways")]
     NoPublisher,
+    #[error("other batches use all memory for decompression; start more gateways")]
+    NoMemory,
     #[error("this gateway has paused, so they may be outdated")]
     Paused,
     /// As in Kafka, a client with `acks=0` notices a refusal only because its connection closes.
@@ -81,6 +87,14 @@ struct Sent {
     request_number: usize,
     /// The place of the batch in its request.
     batch_index: usize,
+    /// The batch's part of the budget for decompressed batches. The publisher holds its events until the commit.
+    _share: Option<Share>,
+}
+
+/// The records of a batch, and their memory.
+struct Expanded<'b> {
+    records: Records<'b>,
+    share: Option<Share>,
 }
 
 pub struct Publishing<'a> {
@@ -141,13 +155,13 @@ impl<'a> Publishing<'a> {
             _share: share,
         });
         let last = self.pending.len() - 1;
+        let mut bytes_left = EXPANDED_BYTES_MAX;
         for (at, batch) in request.batches.iter().enumerate() {
-            let published = match self.check(request, batch) {
-                // The batch would bring the deleted topic back, but without the rule of the archive that has kept the topic.
-                Ok(_) if topics::is_deleted(self.gateway, account, batch.topic)? => {
-                    Err(Code::UnknownTopicOrPartition.because("the topic was deleted; create it again"))
-                }
-                Ok(decoded) => self.expand_and_publish(account, &batch.id(), &decoded, at)?,
+            let published = match self.check(account, request, batch)? {
+                Ok(decoded) => match self.expand(&decoded, batch.index, &mut bytes_left)? {
+                    Ok(expanded) => self.publish_or_refuse(account, &batch.id(), &decoded, expanded, at)?,
+                    Err(refusal) => Err(refusal),
+                },
                 Err(refusal) => Err(refusal),
             };
             if let Err(refusal) = published {
@@ -174,48 +188,92 @@ impl<'a> Publishing<'a> {
 
     fn check<'b>(
         &self,
+        account: &Account,
         request: &Produce<'_>,
         batch: &Partition<&str, &'b [u8]>,
-    ) -> Result<Batch<'b>, Refusal> {
+    ) -> Result<Result<Batch<'b>, Refusal>, Error> {
         if !self.gateway.allows_publish {
-            return Err(Refusal::of_read_only());
+            return Ok(Err(Refusal::of_read_only()));
         }
         if request.is_transactional {
-            return Err(Code::InvalidRecord.because(Refusal::of_transactions().text));
+            return Ok(Err(Code::InvalidRecord.because(Refusal::of_transactions().text)));
         }
-        batch.check().and_then(|()| Batch::decode(batch.value))
+        if let Err(refusal) = batch.check() {
+            return Ok(Err(refusal));
+        }
+        // The batch would bring the deleted topic back, but without its rule. This also ends the count of a deleted topic's partitions.
+        if topics::is_deleted(account, batch.topic)? {
+            return Ok(Err(Code::UnknownTopicOrPartition.because("the topic was deleted; create it again")));
+        }
+        match account.has_partition(batch) {
+            Ok(true) => Ok(Batch::decode(batch.value)),
+            Ok(false) => Ok(Err(Refusal::of_partition())),
+            Err(error @ Error::Refused { .. }) => Ok(Err(error.into())),
+            Err(error) => Err(error),
+        }
     }
 
-    /// Decompresses the batch, and passes its records to a publisher. `at` is the place of the batch in the newest pending request.
-    fn expand_and_publish(
+    /// Decompresses the batch once the gateway has the memory. `bytes_left` is what the request may still expand to.
+    fn expand<'b>(
+        &mut self,
+        batch: &Batch<'b>,
+        partition: i32,
+        bytes_left: &mut usize,
+    ) -> Result<Result<Expanded<'b>, Refusal>, PublishError> {
+        if !batch.is_compressed() {
+            return Ok(batch.records(partition, 0).map(|records| Expanded { records, share: None }));
+        }
+        let mut bytes_max = SMALL_BATCH_BYTES;
+        while *bytes_left > 0 {
+            let mut share = self.wait_for_memory(bytes_max)?;
+            let expanded = batch.records(partition, bytes_max);
+            *bytes_left =
+                bytes_left.saturating_sub(expanded.as_ref().map_or(bytes_max, Records::expanded_bytes));
+            match expanded {
+                Ok(records) => {
+                    share.resize(records.expanded_bytes());
+                    return Ok(Ok(Expanded { records, share: Some(share) }));
+                }
+                Err(refusal) if refusal.code == Code::MessageTooLarge && bytes_max < REQUEST_BYTES_MAX => {
+                    bytes_max = REQUEST_BYTES_MAX;
+                }
+                Err(refusal) => return Ok(Err(refusal)),
+            }
+        }
+        Ok(Err(Code::MessageTooLarge.because("the request expands beyond 64 MiB; send smaller ones")))
+    }
+
+    fn wait_for_memory(&mut self, bytes: usize) -> Result<Share, PublishError> {
+        let cluster = &self.gateway.cluster;
+        let deadline = cluster.now() + MEMORY_TIMEOUT;
+        let mut share = self.gateway.expanded.empty_share();
+        while !share.resize(bytes) {
+            if cluster.now() >= deadline {
+                return Err(PublishError::NoMemory);
+            }
+            // This connection's own batches free their memory only if it takes their acknowledgements.
+            self.wait(None, PERMIT_PAUSE)?;
+            self.poll()?;
+        }
+        Ok(share)
+    }
+
+    /// Passes the records to a publisher. `at` is the place of the batch in the newest pending request.
+    fn publish_or_refuse(
         &mut self,
         account: &Account,
         partition: &PartitionId,
         batch: &Batch<'_>,
+        expanded: Expanded<'_>,
         at: usize,
     ) -> Result<Result<(), Refusal>, PublishError> {
         let topic = &*partition.topic;
-        // Only one connection at a time may expand a large batch. The lock is held until this function returns.
-        let mut large_batch = None;
-        let records = batch.records(SMALL_BATCH_BYTES).or_else(|refusal| {
-            if refusal.code != Code::MessageTooLarge {
-                return Err(refusal);
-            }
-            large_batch = Some(self.gateway.large_batch.lock());
-            batch.records(REQUEST_BYTES_MAX)
-        });
-        let records = match records {
-            Ok(records) => records,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
-        account.created.note_written(topic);
-
         // A publisher fails as a whole if it may not publish a topic. So the first batch for a topic is sent alone, as a trial.
         let is_trial = !account.writable.contains(topic);
         if is_trial {
             self.finish_all()?;
         }
-        let published = self.publish(account, partition, batch, &records, at).and_then(|published| {
+        let published = self.publish(account, partition, batch, expanded, at).and_then(|published| {
             if is_trial && published.is_ok() {
                 self.finish_all()?;
                 account.writable.add(topic);
@@ -240,7 +298,7 @@ impl<'a> Publishing<'a> {
         account: &Account,
         partition: &PartitionId,
         batch: &Batch<'_>,
-        records: &Records<'_>,
+        Expanded { ref records, share }: Expanded<'_>,
         at: usize,
     ) -> Result<Result<(), Refusal>, PublishError> {
         let found = match batch.producer {
@@ -260,7 +318,9 @@ impl<'a> Publishing<'a> {
         let first_sequence = producer.publisher.next_sequence();
         // `Batch::records` has checked all records, so no error is dropped here.
         for (number, record) in (1..).zip(records.iter().map_while(Result::ok)) {
-            with_event(&partition.topic, &record, |event| producer.publisher.add(event, number == batch.count))?;
+            with_event(&partition.topic, &record, |event| {
+                producer.publisher.add(event, number == batch.count)
+            })?;
         }
         let end = first_sequence + batch.count;
         if producer.publisher.next_sequence() != end {
@@ -280,6 +340,7 @@ impl<'a> Publishing<'a> {
             last_sequence: end - 1,
             request_number: self.first_number + last,
             batch_index: at,
+            _share: share,
         });
         active.is_new = false;
         self.pending[last].in_flight += 1;
@@ -398,7 +459,8 @@ impl<'a> Publishing<'a> {
         self.check_pause()?;
         for Active { producer, sent, .. } in self.active.iter_mut().filter(|active| !active.sent.is_empty()) {
             for ack in producer.publisher.poll(Duration::ZERO)? {
-                let Some(&Sent { first_sequence, last_sequence, request_number, batch_index }) = sent.front()
+                let Some(&Sent { first_sequence, last_sequence, request_number, batch_index, .. }) =
+                    sent.front()
                 else {
                     break;
                 };
@@ -407,9 +469,11 @@ impl<'a> Publishing<'a> {
                 }
                 let request = &mut self.pending[request_number - self.first_number];
                 // A client adds each record's number to the first offset. If that would be wrong, it gets no offset.
-                let first_offset = ack.offset.and_then(|offset| offset.checked_sub(ack.sequence - first_sequence));
+                let first_offset =
+                    ack.offset.and_then(|offset| offset.checked_sub(ack.sequence - first_sequence));
                 if let Ok(reported) = &mut request.batches[batch_index].value {
-                    *reported = first_offset.filter(|_| ack.sequence == first_sequence || first_offset == *reported);
+                    *reported =
+                        first_offset.filter(|_| ack.sequence == first_sequence || first_offset == *reported);
                 }
                 if ack.sequence == last_sequence {
                     producer.recent.note_acknowledged(last_sequence);

@@ -1,7 +1,7 @@
 //! The cluster's producers for those of Kafka: their names and sequences, and when they are deleted.
 //!
-//! A producer has a name for each epoch and partition: `kafka/ID.EPOCH/TOPIC`. The cluster's sequences begin at 1. So if the first
-//! batch has another sequence than 0, the name has it too: `kafka/ID.EPOCH+BASE/TOPIC`.
+//! A producer has a name for each epoch and partition: `kafka/ID.EPOCH/TOPIC`, with `:n` for a partition above 0. The cluster's sequences
+//! begin at 1. So if the first batch has another sequence than 0, the name has it too: `kafka/ID.EPOCH+BASE/TOPIC`.
 //!
 //! One name for each producer would not do, because Kafka counts sequences for each partition and epoch. With these names, the
 //! cluster deduplicates also after a client has moved to another gateway. Opening a name fences its earlier publisher.
@@ -24,7 +24,7 @@ use super::{Gateway, count};
 use crate::base::checksum::hash64;
 use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
 use crate::client::{Cluster, Error, Event, Pool, Producer as ProducerRow, Publisher};
-use crate::kafka::wire::{Code, PartitionId, ProducerStamp, Record, Refusal};
+use crate::kafka::wire::{Code, PARTITIONS_MAX, PartitionId, ProducerStamp, Record, Refusal};
 
 /// After this many, Kafka's sequences begin at 0 again.
 const SEQUENCES: u64 = 1 << 31;
@@ -272,10 +272,19 @@ fn choose(ProducerStamp { epoch, sequence, .. }: ProducerStamp, known: &[Known])
     Ok(Start { epoch, base })
 }
 
-/// Whether this is a name for the topic, in the account with this prefix.
+/// Whether this is a name for a partition of the topic, in the account with this prefix.
 pub fn is_of_topic(prefix: &str, name: &str, topic: &str) -> bool {
-    let stamp = name.strip_prefix(prefix).and_then(|rest| rest.split_once('/'));
-    stamp.is_some_and(|(stamp, _)| shorten(format!("{prefix}{stamp}/{topic}")) == name)
+    let Some((stamp, end)) = name.strip_prefix(prefix).and_then(|rest| rest.split_once('/')) else {
+        return false;
+    };
+    let is_shortened_for = |index| {
+        let partition = PartitionId { topic: topic.to_owned(), index };
+        shorten(format!("{prefix}{stamp}/{}", partition.name())) == name
+    };
+    match PartitionId::of_name(end) {
+        Some(partition) => partition.topic == topic,
+        None => (0..PARTITIONS_MAX).any(is_shortened_for),
+    }
 }
 
 /// Replaces the end of a name that is too long by a hash of the whole name.
@@ -394,7 +403,9 @@ fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Code, Known, ProducerStamp, SEQUENCES, Start, choose, shorten, unwrap_sequence};
+    use super::{
+        Code, Known, ProducerStamp, SEQUENCES, Start, choose, is_of_topic, shorten, unwrap_sequence,
+    };
     use crate::base::prng::Prng;
     use crate::entry::validate_name;
 
@@ -414,6 +425,14 @@ mod tests {
     fn long_topics_get_different_names() {
         let [one, other] = ["a", "b"].map(|end| shorten(format!("kafka/7.3/{}{end}", "x".repeat(248))));
         assert!(one != other && validate_name(&one).is_ok(), "{one}");
+    }
+
+    #[test]
+    fn names_of_all_partitions_belong_to_their_topic() {
+        for topic in ["t".to_owned(), "t".repeat(249)] {
+            let name = shorten(format!("kafka/7.3/{topic}:12"));
+            assert!(is_of_topic("kafka/", &name, &topic) && !is_of_topic("kafka/", &name, &topic[1..]));
+        }
     }
 
     #[test]

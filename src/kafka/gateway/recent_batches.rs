@@ -144,7 +144,7 @@ mod tests {
     }
 
     fn decode(batch: &[u8]) -> Records<'_> {
-        Batch::decode(batch).unwrap().records(REQUEST_BYTES_MAX).unwrap()
+        Batch::decode(batch).unwrap().records(0, REQUEST_BYTES_MAX).unwrap()
     }
 
     #[test]

@@ -46,24 +46,24 @@ impl<'a> Session<'a> {
         Some(metadata.topics.into_iter().map(|topic| topic.name).collect())
     }
 
-    /// Asks for metadata, and forbids creation.
-    pub fn look_up(&self, topic: &str) -> Result<(), Code> {
+    /// Asks for metadata, and forbids creation. Returns the number of partitions.
+    pub fn look_up(&self, topic: &str) -> Result<i32, Code> {
         let metadata = topics::metadata(self.gateway, &self.account, Some(&[topic]), false);
-        metadata.expect("only a list fails as a whole").topics.remove(0).leader.map(drop)
+        let layout = metadata.expect("only a list fails as a whole").topics.remove(0).layout?;
+        layout.leader.map(|_| layout.partitions).ok_or(Code::LeaderNotAvailable)
     }
 
     pub fn create(&self, topic: NewTopic<'_>) -> Result<(), Code> {
-        topics::create(self.gateway, &self.account, &[topic], false)
-            .remove(0)
-            .result
-            .map_err(|refusal| refusal.code)
+        self.change().create_topics(&[topic]).remove(0).result.map_err(|refusal| refusal.code)
     }
 
     pub fn delete(&self, topic: &str) -> Result<(), Code> {
-        topics::delete(self.gateway, &self.account, &[topic], self.accepted)
-            .remove(0)
-            .result
-            .map_err(|refusal| refusal.code)
+        self.change().delete_topics(&[topic]).remove(0).result.map_err(|refusal| refusal.code)
+    }
+
+    fn change(&self) -> topics::Change<'_> {
+        let Self { gateway, accepted, .. } = *self;
+        topics::Change { gateway, account: &self.account, accepted, timeout_ms: 0, only_validates: false }
     }
 
     /// All requests are in flight together. If responses are missing, the connection must close.
@@ -79,9 +79,9 @@ impl<'a> Session<'a> {
         all
     }
 
-    pub fn fetch(&mut self, request: &Fetch<'_>) -> Result<Fetched, Code> {
-        let (mut partitions, _share) = self.fetching.answer(&self.account, request);
-        partitions.remove(0).value
+    pub fn fetch(&mut self, request: &Fetch<'_>) -> Vec<Result<Fetched, Code>> {
+        let (partitions, _share) = self.fetching.answer(&self.account, request);
+        partitions.into_iter().map(|partition| partition.value).collect()
     }
 
     pub fn list_offset(&self, partition: Partition<&str, i64>) -> Result<Found, Code> {

@@ -78,10 +78,14 @@ impl HighWatermarks {
 
     /// The offset after the topic's last event, and at least its start.
     pub fn end(&self, topic: &str) -> u64 {
-        let is_counted = self.uncounted_span(topic).is_none() && self.knows(topic);
         let known_end = self.start(topic).max(self.last_offset(topic) + 1);
-        // Uncounted events can be anywhere before the log's start, and a client must not stop before them.
-        if is_counted { known_end } else { known_end.max(self.log_start) }
+        // Uncounted events can be anywhere before the log's start, and a client must not stop before them. The archive also counts no
+        // erased events, and the end must not fall below these after a restart.
+        let may_be_later = known_end < self.log_start
+            && (self.uncounted_span(topic).is_some()
+                || !self.knows(topic)
+                || self.rules.may_erase_from(topic, Offset(known_end)));
+        if may_be_later { self.log_start } else { known_end }
     }
 
     /// The first offset that clients can read. From there on, the archive or the log has all events that aren't given up.

@@ -51,6 +51,7 @@ apis! {
     DescribeConfigs = 32, 1..=3;
     AlterConfigs = 33, 0..=1;
     SaslAuthenticate = 36, 0..=1;
+    CreatePartitions = 37, 0..=1;
     DeleteGroups = 42, 0..=1;
     IncrementalAlterConfigs = 44, 0..=0;
 }
@@ -84,6 +85,8 @@ pub enum Code {
     IllegalSaslState = 34,
     UnsupportedVersion = 35,
     TopicAlreadyExists = 36,
+    InvalidPartitions = 37,
+    InvalidReplicationFactor = 38,
     InvalidConfig = 40,
     InvalidRequest = 42,
     PolicyViolation = 44,
@@ -123,6 +126,10 @@ impl Refusal {
     pub fn of_read_only() -> Self {
         Code::TopicAuthorizationFailed
             .because("this tercet kafka is read-only; start it with --allow-publish")
+    }
+
+    pub fn of_partition() -> Self {
+        Code::UnknownTopicOrPartition.because("the topic has no such partition; ask for its metadata again")
     }
 
     pub fn of_topic_name() -> Self {

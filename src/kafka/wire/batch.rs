@@ -97,11 +97,15 @@ impl<'a> Batch<'a> {
         Ok(Self { producer, count, codec, base_timestamp_ms, records, checksum })
     }
 
-    /// Decompresses up to `bytes_max`, and checks that each record fits into an event.
-    pub fn records(&self, bytes_max: usize) -> Result<Records<'a>, Refusal> {
+    pub const fn is_compressed(&self) -> bool {
+        self.codec != NO_CODEC
+    }
+
+    /// Decompresses up to `bytes_max`, and checks that each record fits into an event of this partition.
+    pub fn records(&self, partition: i32, bytes_max: usize) -> Result<Records<'a>, Refusal> {
         let bytes = decompress(self.codec, self.records, bytes_max)?;
         let known_checksum = (self.codec == NO_CODEC).then_some(self.checksum);
-        let records = Records { bytes, base_timestamp_ms: self.base_timestamp_ms, known_checksum };
+        let records = Records { bytes, partition, base_timestamp_ms: self.base_timestamp_ms, known_checksum };
         let count = records.iter().try_fold(0, |count, record| record?.check().map(|()| count + 1))?;
         if count == self.count { Ok(records) } else { Err(wrong_count()) }
     }
@@ -151,7 +155,7 @@ impl BatchWriter {
         let key = Some(&[0, 0, 0, 1][..]);
         let value = Some(&[0; 6][..]);
         let mut writer = Self::default();
-        writer.push(next_offset - 1, &Record { timestamp_unix_ns: None, key, value, headers: Vec::new() });
+        writer.push(next_offset - 1, &Record { key, value, ..Record::default() });
         writer.close_batch(CONTROL_BIT);
         writer.bytes
     }

@@ -16,14 +16,15 @@ mod tests;
 pub use self::api::{Api, Code, Refusal};
 pub use self::batch::{Batch, BatchWriter, ProducerStamp};
 pub use self::fields::{Malformed, Reader, Writer};
-pub use self::record::{Checksum, Record, Records};
+pub use self::record::{Checksum, Record, Records, find_partition};
 pub use self::request::{
-    Caller, ConfigChange, ConfigChanges, ConfigQuery, Fetch, FetchFrom, Header, Join, NewTopic, Operation,
-    Partition, PartitionId, Produce, Request, RequestError,
+    Caller, ConfigChange, ConfigChanges, ConfigQuery, Fetch, FetchFrom, Header, Join, NewCount, NewTopic,
+    Operation, Partition, PartitionId, Produce, Request, RequestError,
 };
 
 /// Largest request, and largest batch after decompression.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
+pub const PARTITIONS_MAX: i32 = 64;
 
 /// Whether Kafka allows this name.
 pub fn is_valid_topic(topic: &str) -> bool {

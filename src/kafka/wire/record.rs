@@ -1,17 +1,20 @@
 //! Converts between Kafka's records and events.
 //!
 //! A record has a key and headers, and its values can be null. An event has only a body and attributes. So reserved attributes
-//! stand for the key and for nulls, and a header with a reserved name gets a prefix. A Kafka client then gets its record back
+//! stand for the key, the partition and nulls, and a header with a reserved name gets a prefix. A Kafka client then gets its record back
 //! unchanged. `docs/KAFKA.md` has the table.
 
 use std::borrow::Cow;
+use std::sync::LazyLock;
 
+use super::PARTITIONS_MAX;
 use super::api::{Code, Refusal};
 use super::fields::{Malformed, Reader, put_varint, varint_bytes};
 use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX, EVENT_BODY_BYTES_MAX};
 use crate::entry::validate_name;
 
 const KEY: &str = "key";
+const PARTITION: &str = "kafka.partition";
 const NULL_VALUE: &str = "kafka.null";
 const NULL_HEADER: &str = "kafka.null.";
 const RENAMED_HEADER: &str = "kafka.header.";
@@ -19,8 +22,22 @@ const RENAMED_HEADER: &str = "kafka.header.";
 const ATTRIBUTE_FIXED_BYTES: usize = 3;
 const NS_PER_MS: u64 = crate::base::clock::NS_PER_MS;
 
+/// The number of each partition, as a text that attributes can borrow.
+static PARTITION_TEXTS: LazyLock<Vec<String>> =
+    LazyLock::new(|| (0..PARTITIONS_MAX).map(|index| index.to_string()).collect());
+
+/// The partition that an event names. Zero: it names none.
+#[inline]
+pub fn find_partition<'a>(mut attributes: impl Iterator<Item = (&'a str, &'a [u8])>) -> i32 {
+    let text =
+        attributes.find(|(name, _)| *name == PARTITION).and_then(|(_, value)| str::from_utf8(value).ok());
+    text.and_then(|text| text.parse().ok()).filter(|index| (0..PARTITIONS_MAX).contains(index)).unwrap_or(0)
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Record<'a> {
+    /// Only for a record of a producer. A response has the partition outside of its batches.
+    pub partition: i32,
     /// `None`: the record has no timestamp (-1 in Kafka), so its event gets the current time.
     pub timestamp_unix_ns: Option<u64>,
     pub key: Option<&'a [u8]>,
@@ -32,6 +49,7 @@ pub struct Record<'a> {
 #[derive(Debug)]
 pub struct Records<'a> {
     pub(super) bytes: Cow<'a, [u8]>,
+    pub(super) partition: i32,
     pub base_timestamp_ms: i64,
     /// The verified checksum of the batch. `None`: that checksum covers compressed bytes, which can differ for the same records.
     pub(super) known_checksum: Option<Checksum>,
@@ -67,10 +85,19 @@ fn bad_timestamp() -> Refusal {
 }
 
 fn too_many_attributes() -> Refusal {
-    Code::InvalidRecord.because("key and headers exceed 64 attributes or 32 KiB; move data into the value")
+    Code::InvalidRecord
+        .because("key, headers and partition exceed 64 attributes or 32 KiB; move data into the value")
 }
 
 impl Records<'_> {
+    /// The memory that the decompression has taken.
+    pub fn expanded_bytes(&self) -> usize {
+        match &self.bytes {
+            Cow::Borrowed(_) => 0,
+            Cow::Owned(bytes) => bytes.len(),
+        }
+    }
+
     pub fn checksum(&self) -> Checksum {
         self.known_checksum.unwrap_or_else(|| Checksum::new(0, &self.bytes))
     }
@@ -79,13 +106,13 @@ impl Records<'_> {
     pub fn iter(&self) -> impl Iterator<Item = Result<Record<'_>, Refusal>> {
         let mut r = Reader::new(&self.bytes);
         std::iter::from_fn(move || {
-            (!r.rest().is_empty()).then(|| Record::decode(&mut r, self.base_timestamp_ms))
+            (!r.rest().is_empty()).then(|| Record::decode(&mut r, self.partition, self.base_timestamp_ms))
         })
     }
 }
 
 impl<'a> Record<'a> {
-    fn decode(batch: &mut Reader<'a>, base_timestamp_ms: i64) -> Result<Self, Refusal> {
+    fn decode(batch: &mut Reader<'a>, partition: i32, base_timestamp_ms: i64) -> Result<Self, Refusal> {
         let mut r = Reader::new(batch.varint_bytes()?.ok_or(Malformed::Negative)?);
         let _attributes = r.i8()?;
         let timestamp_delta = r.varint()?;
@@ -113,7 +140,7 @@ impl<'a> Record<'a> {
             return Err(Code::InvalidRecord
                 .because("bad batch: a record is longer than its fields; check the producer"));
         }
-        Ok(Self { timestamp_unix_ns, key, value, headers })
+        Ok(Self { partition, timestamp_unix_ns, key, value, headers })
     }
 
     /// Appends the record to a batch.
@@ -145,11 +172,13 @@ impl<'a> Record<'a> {
 
     /// Whether [`attributes`](Self::attributes) has any item.
     pub const fn has_attributes(&self) -> bool {
-        self.key.is_some() || self.value.is_none() || !self.headers.is_empty()
+        self.partition > 0 || self.key.is_some() || self.value.is_none() || !self.headers.is_empty()
     }
 
     /// The attributes of its event.
     pub fn attributes(&self) -> impl Iterator<Item = (Cow<'a, str>, &'a [u8])> {
+        let partition = (self.partition > 0)
+            .then(|| (PARTITION.into(), PARTITION_TEXTS[self.partition as usize].as_bytes()));
         let key = self.key.map(|key| (KEY.into(), key));
         let null = self.value.is_none().then(|| (NULL_VALUE.into(), &[][..]));
         let headers = self.headers.iter().map(|&(name, value)| {
@@ -163,7 +192,7 @@ impl<'a> Record<'a> {
                 Some(value) => (name.into(), value),
             }
         });
-        key.into_iter().chain(null).chain(headers)
+        partition.into_iter().chain(key).chain(null).chain(headers)
     }
 
     /// Whether it fits into an event.
@@ -199,6 +228,7 @@ impl<'a> Record<'a> {
             Self { timestamp_unix_ns: Some(timestamp_unix_ns), value: Some(body), ..Self::default() };
         for (name, value) in attributes {
             match (name, name.strip_prefix(NULL_HEADER)) {
+                (PARTITION, _) => {}
                 (KEY, _) if record.key.is_none() => record.key = Some(value),
                 (NULL_VALUE, _) if body.is_empty() => record.value = None,
                 (_, Some(name)) if value.is_empty() => record.headers.push((name, None)),

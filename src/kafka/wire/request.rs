@@ -4,9 +4,9 @@
 //!
 //! A [`Header`] also encodes the beginning of a response, or of a request for the gateway's own checks.
 
-use super::api::{Api, Code, Refusal};
+use super::api::{Api, Refusal};
 use super::fields::{Malformed, Reader, Writer};
-use super::is_valid_topic;
+use super::{PARTITIONS_MAX, is_valid_topic};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header<'a> {
@@ -54,13 +54,17 @@ pub struct PartitionId {
 impl PartitionId {
     /// The partition whose producers and consumers have this end of their names.
     pub fn of_name(name: &str) -> Option<Self> {
-        is_valid_topic(name).then(|| Self { topic: name.to_owned(), index: 0 })
+        let (topic, index) = name.split_once(':').unwrap_or((name, "0"));
+        let id = Self { topic: topic.to_owned(), index: index.parse().ok()? };
+        (is_valid_topic(topic) && (0..PARTITIONS_MAX).contains(&id.index) && id.name() == name).then_some(id)
     }
 
-    /// The end of the names of its producers and consumers.
-    pub fn name(&self) -> &str {
-        assert_eq!(self.index, 0, "a topic has one partition");
-        &self.topic
+    /// The end of the names of its producers and consumers: `TOPIC` for partition 0, and `TOPIC:n` for the others.
+    pub fn name(&self) -> String {
+        match self.index {
+            0 => self.topic.clone(),
+            index => format!("{}:{index}", self.topic),
+        }
     }
 }
 
@@ -73,12 +77,12 @@ impl<'a, T> Partition<&'a str, T> {
         Partition { topic: self.topic, index: self.index, value }
     }
 
-    /// Every valid name exists, and has one partition.
+    /// Whether any topic can have this name and this partition.
     pub fn check(&self) -> Result<(), Refusal> {
         match self.index {
             _ if !is_valid_topic(self.topic) => Err(Refusal::of_topic_name()),
-            0 => Ok(()),
-            _ => Err(Code::UnknownTopicOrPartition.because("a topic has one partition; use partition 0")),
+            0..PARTITIONS_MAX => Ok(()),
+            _ => Err(Refusal::of_partition()),
         }
     }
 }
@@ -137,10 +141,17 @@ pub struct Join<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewTopic<'a> {
     pub name: &'a str,
-    /// Zero stands for the default, as in the next field.
-    pub partitions: usize,
-    pub replicas: usize,
+    /// -1 stands for the default, as in the next field.
+    pub partitions: i32,
+    pub replicas: i16,
     pub configs: Vec<(&'a str, &'a str)>,
+}
+
+/// The number of partitions that CreatePartitions asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NewCount<'a> {
+    pub topic: &'a str,
+    pub partitions: i32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -195,9 +206,18 @@ pub enum Request<'a> {
     },
     CreateTopics {
         topics: Vec<NewTopic<'a>>,
+        timeout_ms: i32,
         only_validates: bool,
     },
-    DeleteTopics(Vec<&'a str>),
+    CreatePartitions {
+        counts: Vec<NewCount<'a>>,
+        timeout_ms: i32,
+        only_validates: bool,
+    },
+    DeleteTopics {
+        topics: Vec<&'a str>,
+        timeout_ms: i32,
+    },
     DescribeConfigs(Vec<ConfigQuery<'a>>),
     /// Also stands for IncrementalAlterConfigs.
     AlterConfigs {
@@ -270,15 +290,22 @@ impl<'a> Request<'a> {
                 topics: r.nullable_array(Reader::string)?.filter(|all| version > 0 || !all.is_empty()),
                 creates_topics: version < 4 || r.i8()? != 0,
             },
-            Api::CreateTopics => {
-                let topics = r.array(read_new_topic)?;
-                let _timeout_ms = r.i32()?;
-                Self::CreateTopics { topics, only_validates: r.i8()? != 0 }
-            }
+            Api::CreateTopics => Self::CreateTopics {
+                topics: r.array(read_new_topic)?,
+                timeout_ms: r.i32()?,
+                only_validates: r.i8()? != 0,
+            },
+            Api::CreatePartitions => Self::CreatePartitions {
+                counts: r.array(read_new_count)?,
+                timeout_ms: r.i32()?,
+                only_validates: r.i8()? != 0,
+            },
             Api::DescribeConfigs => Self::DescribeConfigs(r.array(|r| {
                 Ok(ConfigQuery { resource_type: r.i8()?, name: r.string()?, keys: r.array(Reader::string)? })
             })?),
-            Api::DeleteTopics => Self::DeleteTopics(r.array(Reader::string)?),
+            Api::DeleteTopics => {
+                Self::DeleteTopics { topics: r.array(Reader::string)?, timeout_ms: r.i32()? }
+            }
             Api::AlterConfigs | Api::IncrementalAlterConfigs => Self::AlterConfigs {
                 resources: r.array(|r| read_config_changes(r, api == Api::IncrementalAlterConfigs))?,
                 only_validates: r.i8()? != 0,
@@ -357,16 +384,22 @@ fn read_fetch<'a>(r: &mut Reader<'a>, version: i16) -> Result<Fetch<'a>, Malform
 
 fn read_new_topic<'a>(r: &mut Reader<'a>) -> Result<NewTopic<'a>, Malformed> {
     let name = r.string()?;
-    let partitions = usize::try_from(r.i32()?).unwrap_or(0);
-    let replicas = usize::try_from(r.i16()?).unwrap_or(0);
-    // In place of these numbers, a client can name the brokers of each partition.
-    let assigned = r.array(|r| r.i32().and_then(|_| r.array(Reader::i32)).map(|brokers| brokers.len()))?;
+    let partitions = r.i32()?;
+    let replicas = r.i16()?;
+    // In place of these numbers, a client can name the brokers of each partition. Each node has all partitions anyway.
+    let assigned = r.array(|r| r.i32().and_then(|_| r.array(Reader::i32)).map(drop))?;
     Ok(NewTopic {
         name,
-        partitions: partitions.max(assigned.len()),
-        replicas: assigned.into_iter().fold(replicas, usize::max),
+        partitions: if assigned.is_empty() { partitions } else { assigned.len() as i32 },
+        replicas: if assigned.is_empty() { replicas } else { -1 },
         configs: r.array(|r| Ok((r.string()?, r.string()?)))?,
     })
+}
+
+fn read_new_count<'a>(r: &mut Reader<'a>) -> Result<NewCount<'a>, Malformed> {
+    let count = NewCount { topic: r.string()?, partitions: r.i32()? };
+    let _brokers = r.nullable_array(|r| r.array(Reader::i32).map(drop))?;
+    Ok(count)
 }
 
 fn read_config_changes<'a>(r: &mut Reader<'a>, is_incremental: bool) -> Result<ConfigChanges<'a>, Malformed> {

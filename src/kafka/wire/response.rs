@@ -137,41 +137,50 @@ pub struct Metadata<'a> {
     pub brokers: Vec<&'a Broker>,
     pub cluster_id: Option<String>,
     pub controller: i32,
-    pub topics: Vec<TopicLeader>,
+    pub topics: Vec<TopicMetadata>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TopicLeader {
+pub struct TopicMetadata {
     pub name: String,
-    /// The id of the broker that serves the topic.
-    pub leader: Result<i32, Code>,
+    pub layout: Result<Layout, Code>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Layout {
+    pub partitions: i32,
+    /// The id of the broker that serves all partitions. `None`: clients must ask again.
+    pub leader: Option<i32>,
 }
 
 pub fn metadata(w: &mut Writer, Metadata { brokers, cluster_id, controller, topics }: &Metadata<'_>) {
     w.throttle_since(3).array(brokers, |w, broker| w.broker(broker).since(1, |w| w.nullable_string(None)));
     w.since(2, |w| w.nullable_string(cluster_id.as_deref())).since(1, |w| w.i32(*controller));
-    w.array(topics, |w, TopicLeader { name, leader }| {
-        // The zeros say that the topic is not internal, and that its only partition has the index 0.
-        w.code(leader.err()).string(name).since(1, |w| w.i8(0));
-        w.array(leader.ok(), |w, leader| {
-            w.code(None).i32(0).i32(leader).since(7, |w| w.i32(NO_EPOCH));
+    w.array(topics, |w, TopicMetadata { name, layout }| {
+        // The zero says that the topic is not internal.
+        w.code(layout.err()).string(name).since(1, |w| w.i8(0));
+        let Layout { partitions, leader } = layout.unwrap_or(Layout { partitions: 0, leader: None });
+        w.array(0..partitions, |w, index| {
+            w.code(leader.is_none().then_some(Code::LeaderNotAvailable)).i32(index).i32(leader.unwrap_or(-1));
+            w.since(7, |w| w.i32(NO_EPOCH));
             // The replicas: all, those in sync, and those that are offline.
-            w.array([leader], Writer::i32).array([leader], Writer::i32).since(5, Writer::empty_array)
+            w.array(leader, Writer::i32).array(leader, Writer::i32).since(5, Writer::empty_array)
         });
         w.since(8, |w| w.i32(OPERATIONS_UNKNOWN))
     });
     w.since(8, |w| w.i32(OPERATIONS_UNKNOWN));
 }
 
-/// The answer for one topic of CreateTopics or DeleteTopics.
+/// The answer for one topic of CreateTopics, CreatePartitions or DeleteTopics.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TopicResult<'a> {
     pub name: &'a str,
     pub result: Result<(), Refusal>,
 }
 
+/// Also answers CreatePartitions.
 pub fn create_topics(w: &mut Writer, topics: &[TopicResult<'_>]) {
-    w.throttle_since(2)
+    w.throttle_since(0)
         .array(topics, |w, TopicResult { name, result }| w.string(name).code_of(result).text_of(result));
 }
 

@@ -23,7 +23,7 @@ fn encode(record: &Record<'_>) -> Vec<u8> {
 
 fn check(record: &Record<'_>) -> Result<(), Code> {
     Batch::decode(&encode(record))
-        .and_then(|batch| batch.records(REQUEST_BYTES_MAX).map(drop))
+        .and_then(|batch| batch.records(0, REQUEST_BYTES_MAX).map(drop))
         .map_err(|it| it.code)
 }
 
@@ -50,9 +50,9 @@ proptest::proptest! {
         key in bytes(), value in bytes(), headers in vec((select(NAMES), bytes()), 0..5), ms in 0..1_u64 << 44,
     ) {
         let headers = headers.iter().map(|(name, value)| (*name, value.as_deref())).collect();
-        let record = Record { timestamp_unix_ns: Some(ms * 1_000_000), key: key.as_deref(), value: value.as_deref(), headers };
+        let record = Record { partition: 0, timestamp_unix_ns: Some(ms * 1_000_000), key: key.as_deref(), value: value.as_deref(), headers };
         let encoded = encode(&record);
-        let records = Batch::decode(&encoded).unwrap().records(REQUEST_BYTES_MAX).unwrap();
+        let records = Batch::decode(&encoded).unwrap().records(0, REQUEST_BYTES_MAX).unwrap();
         assert_eq!(records.iter().collect::<Vec<_>>(), [Ok(record.clone())]);
         let attributes: Vec<_> = record.attributes().collect();
         assert_eq!(record.has_attributes(), !attributes.is_empty());

@@ -252,7 +252,7 @@ impl Gateway {
         let log = cluster.path(&format!("{command}.log"));
         let mut program = tercet();
         program.args([command, "--servers", &cluster.servers(), "--listen", &address]);
-        program.args((command == "web").then_some("--allow-publish"));
+        program.arg(if command == "web" { "--allow-publish" } else { "--strict-topics=false" });
         let child = program.stderr(File::create(&log).expect("a file")).spawn().expect("the binary starts");
         let gateway = Self { address, log, child };
         wait_for("a gateway", || read_log(&gateway.log).contains(" is ready: ").then_some(()));

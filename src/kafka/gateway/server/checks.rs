@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::kafka::gateway::brokers::Brokers;
 use crate::kafka::gateway::pauses::CLIENT_TIMEOUT_MIN;
-use crate::kafka::wire::{Api, Header};
+use crate::kafka::wire::{Api, Header, Reader};
 
 /// The client id of the checks. They need no TLS, because the certificate of another gateway can have any CA.
 pub const CHECK_CLIENT_ID: &str = "tercet-gateway";
@@ -20,6 +20,10 @@ const RESPONSE_BYTES_MAX: usize = 4096;
 /// Checks another gateway for ever.
 pub fn watch(brokers: &Brokers, place: usize) {
     let address = &brokers.addresses[place];
+    let check = |mut stream| -> io::Result<TcpStream> {
+        brokers.note_partitions(place, list_requests(&mut stream)?.contains(&(Api::CreatePartitions as i16)));
+        Ok(stream)
+    };
     let mut open = None;
     loop {
         let checked = match open.take().map(check) {
@@ -54,14 +58,19 @@ fn connect(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-fn check(mut stream: TcpStream) -> io::Result<TcpStream> {
+/// The keys of the requests that the other gateway offers.
+fn list_requests(stream: &mut TcpStream) -> io::Result<Vec<i16>> {
     let header =
         Header { key: Api::ApiVersions as i16, version: 0, correlation_id: 0, client_id: CHECK_CLIENT_ID };
     stream.write_all(&header.begin_request().finish().concat())?;
     let mut length = [0; 4];
     let mut response = [0; RESPONSE_BYTES_MAX];
     stream.read_exact(&mut length)?;
-    let response = response.get_mut(..u32::from_be_bytes(length) as usize);
-    stream.read_exact(response.ok_or_else(|| io::Error::other("another program has this port"))?)?;
-    Ok(stream)
+    let other_program = || io::Error::other("another program has this port");
+    let response = response.get_mut(..u32::from_be_bytes(length) as usize).ok_or_else(other_program)?;
+    stream.read_exact(response)?;
+    let mut r = Reader::new(response);
+    // The correlation id and the error code come first. Each key is followed by its lowest and highest version.
+    let keys = r.take(6).and_then(|_| r.array(|r| r.i16().and_then(|key| r.take(4).map(|_| key))));
+    keys.map_err(|_| other_program())
 }

@@ -284,12 +284,22 @@ impl Connection<'_> {
     /// Answers a request that doesn't depend on earlier ones of this connection.
     fn answer(&self, account: &Arc<Account>, request: Request<'_>, client_id: &str, w: &mut Writer) {
         let gateway = self.gateway;
+        let change = |timeout_ms, only_validates| topics::Change {
+            gateway,
+            account,
+            accepted: self.accepted,
+            timeout_ms,
+            only_validates,
+        };
         match request {
-            Request::CreateTopics { topics, only_validates } => {
-                response::create_topics(w, &topics::create(gateway, account, &topics, only_validates));
+            Request::CreateTopics { topics, timeout_ms, only_validates } => {
+                response::create_topics(w, &change(timeout_ms, only_validates).create_topics(&topics));
             }
-            Request::DeleteTopics(topics) => {
-                response::delete_topics(w, &topics::delete(gateway, account, &topics, self.accepted));
+            Request::CreatePartitions { counts, timeout_ms, only_validates } => {
+                response::create_topics(w, &change(timeout_ms, only_validates).create_partitions(&counts));
+            }
+            Request::DeleteTopics { topics, timeout_ms } => {
+                response::delete_topics(w, &change(timeout_ms, false).delete_topics(&topics));
             }
             Request::DescribeConfigs(queries) => {
                 response::describe_configs(w, &topics::describe_configs(gateway, account, &queries));

@@ -79,9 +79,10 @@ pub fn serve(
                 it.gateway.producers.delete_idle_if_nearly_full(&it.gateway)
             })?;
         }
+        server.repeat("kafka-scan", MAINTENANCE_INTERVAL, |it| it.gateway.scan_topics())?;
         server.repeat("kafka-advance", ADVANCE_INTERVAL, move |it| {
             it.gateway.advance_groups();
-            it.gateway.check_created_topics();
+            it.gateway.keep_earlier_topics();
             release_memory();
         })?;
         for other in gateway.brokers.others() {

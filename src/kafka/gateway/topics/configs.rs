@@ -6,25 +6,23 @@
 //!
 //! A *rule* keeps a topic's events in the archive for a given age. The *row* has the topic's settings, in the table of `created.rs`.
 
-use super::lookup::Lookup;
-use super::retention::{Retention, is_repartition};
+use std::collections::BTreeMap;
+
+use super::retention::Retention;
 use super::rules::Keep;
-use super::settings::{self, CLEANUP_POLICY, DEFAULT_POLICY, RETENTION_MS};
+use super::settings::{self, CLEANUP_POLICY, DEFAULT_POLICY, RETENTION_BYTES, RETENTION_MS};
 use super::{Answers, changed_meanwhile};
 use crate::base::clock::NS_PER_MS;
-use crate::base::text::shown;
 use crate::entry::FOREVER_NS;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs};
-use crate::kafka::gateway::created::{TopicSettings, is_changelog};
-use crate::kafka::gateway::warnings::warn;
+use crate::kafka::gateway::created::{Created, TopicSettings};
 use crate::kafka::wire::response::{Config, Configs};
-use crate::kafka::wire::{Code, ConfigChanges, ConfigQuery, Operation, Refusal};
+use crate::kafka::wire::{Code, ConfigChanges, ConfigQuery, Refusal};
 
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
-const CHANGEABLE: [&str; 2] = [CLEANUP_POLICY, RETENTION_MS];
-const TOPIC_CONFIGS: [(&str, &str); 3] = [
+const TOPIC_DEFAULTS: [(&str, &str); 3] = [
     ("compression.type", "uncompressed"),
     ("max.message.bytes", "1048576"),
     ("message.timestamp.type", "CreateTime"),
@@ -57,31 +55,32 @@ fn fixed(name: &'static str, value: impl Into<String>) -> Config {
 }
 
 fn describe_topic(gateway: &Gateway, account: &Account, topic: &str) -> Configs {
-    let lookup = Lookup::new(account, &[topic])?;
-    lookup.check_known(gateway, topic, is_changelog(topic))?;
-    let settings = lookup.read_created(topic)?.unwrap_or_default().settings;
-    let mut all = list_configs(&settings, Retention::read(account, topic)?);
-    for config in all.iter_mut().filter(|config| CHANGEABLE.contains(&config.name)) {
-        config.is_read_only = !gateway.allows_keep;
-        config.is_default = !settings.contains_key(config.name);
-    }
-    Ok(all)
+    let settings = gateway.read_existing(account, topic)?.settings;
+    let describe = |(name, value)| Config {
+        name,
+        value,
+        is_read_only: !gateway.allows_publish,
+        is_default: !settings.contains_key(name),
+    };
+    Ok(list_values(&settings, Retention::read(account, topic)?).into_iter().map(describe).collect())
 }
 
-fn list_configs(settings: &TopicSettings, retention: Retention) -> Vec<Config> {
+/// The values that apply to a topic.
+fn list_values(settings: &TopicSettings, retention: Retention) -> BTreeMap<&'static str, String> {
     let retention = retention.now();
-    // The stored policy is shown only while it applies: an operator can have stopped the topic's rule, or turned on retention.
-    let applies = settings::check(settings).is_ok() && (retention.meets(settings) || !retention.is_known);
-    let mut all = vec![fixed(
-        CLEANUP_POLICY,
-        if applies { settings::cleanup_policy(settings) } else { DEFAULT_POLICY },
-    )];
-    all.extend(TOPIC_CONFIGS.map(|(name, value)| fixed(name, value)));
+    let mut all = BTreeMap::from(TOPIC_DEFAULTS.map(|(name, value)| (name, value.to_owned())));
+    // Release 0.5 has also stored settings without effect.
+    let stored = settings::list_names().filter_map(|name| Some((name, settings.get(name)?.clone())));
+    all.extend(stored.filter(|(name, value)| settings::check_value(name, value).is_ok()));
+    // The stored policy is shown only while it applies: an operator can have stopped the topic's rule.
+    if !all.contains_key(CLEANUP_POLICY) || (retention.is_known && !retention.meets(settings)) {
+        all.insert(CLEANUP_POLICY, DEFAULT_POLICY.to_owned());
+    }
     if retention.is_known {
         let to_text = |limit: Option<u64>| limit.map_or_else(|| "-1".to_owned(), |limit| limit.to_string());
         let age_ms = (retention.age_ns() != FOREVER_NS).then(|| retention.age_ns() / NS_PER_MS);
-        all.push(fixed("retention.bytes", to_text(retention.bytes())));
-        all.push(fixed(RETENTION_MS, to_text(age_ms)));
+        all.insert(RETENTION_BYTES, to_text(retention.bytes()));
+        all.insert(RETENTION_MS, to_text(age_ms));
     }
     all
 }
@@ -109,116 +108,54 @@ fn alter_topic(
     only_validates: bool,
 ) -> Result<(), Refusal> {
     let topic = request.name;
-    if !gateway.allows_keep {
-        return Err(Code::PolicyViolation
-            .because("this tercet kafka changes no settings; start it with --allow-keep"));
+    if !gateway.allows_publish {
+        return Err(Refusal::of_read_only());
     }
     if !account.is_allowed(topic, Needs::Publish)? {
         account.check_administrator()?;
     }
 
     let _changing = gateway.lock_topics()?;
-    let lookup = Lookup::new(account, &[topic])?;
-    lookup.check_known(gateway, topic, is_changelog(topic))?;
-    let mut old = lookup.read_created(topic)?.unwrap_or_default();
+    let mut old = gateway.read_existing(account, topic)?;
     let retention = Retention::read(account, topic)?;
-    // A change begins with what DescribeConfigs shows. Otherwise it would bring back a rule that an operator has shortened.
-    if retention.is_known && !retention.now().meets(&old.settings) {
-        warn(format_args!(
-            "the earlier cleanup.policy and retention.ms of the topic '{topic}' no longer apply, so a change ignores them; if they should apply, set them again"
-        ));
-        old.settings.retain(|name, _| !CHANGEABLE.contains(&name.as_str()));
+    let shown = list_values(&old.settings, retention);
+    // Otherwise any change would bring back a rule that an operator has shortened.
+    if retention.is_known && retention.rule_ns < settings::rule_age_ns(topic, &old.settings) {
+        old.settings.retain(|name, _| name != CLEANUP_POLICY && name != RETENTION_MS);
     }
+    let is_shown = |name: &str, value: &str| shown.get(name).is_some_and(|shown| shown == value);
+    let settings = settings::apply(&old.settings, request, is_shown)?;
+    settings::check(&old.settings, &settings, retention)?;
+    check_age(topic, &old.settings, &settings, retention)?;
+    Keep { topic, settings: &settings, is_creation: false, only_validates }
+        .apply(gateway, account, retention)?;
 
-    let new = settings::apply(&old.settings, request)?;
-    check_ignored(request, &old.settings, retention)?;
-    check_not_shortened(topic, &old.settings, &new, retention)?;
-    let wanted_ns = settings::wanted_age_ns(&new);
-    match wanted_ns {
-        Some(age_ns) if !is_repartition(topic) => {
-            // This adds or extends the topic's rule in the cluster, unless the request only validates.
-            Keep { topic, age_ns, is_creation: false, only_validates }.apply(account)?;
-        }
-        Some(age_ns) if !retention.keeps_for(age_ns) => {
-            return Err(
-                Code::InvalidConfig.because("a name with -repartition gets no rule; use `tercet topic keep`")
-            );
-        }
-        _ => {}
-    }
-    let rule_ns = wanted_ns.filter(|_| !is_repartition(topic));
-    warn_of_unmet_settings(topic, &new, retention.with_rule(rule_ns));
-    if only_validates {
-        return Ok(());
-    }
-
-    let has_new_rule = rule_ns > retention.rule_ns;
-    if has_new_rule {
-        lookup.warn_of_deleted_records(topic);
-    }
-    let refusal =
-        match account.with_rights(topic, Needs::Publish, |it| it.created.replace(topic, &new, old.version)) {
-            Ok(true) => return Ok(()),
-            Ok(false) => changed_meanwhile(),
-            Err(error) => error.into(),
-        };
-    let note = if has_new_rule { "its rule is changed, but its settings are not stored: " } else { "" };
-    Err(refusal.code.because(format!("{note}{refusal}")))
+    let new = Created { settings, ..old };
+    let is_done =
+        only_validates || account.with_rights(topic, Needs::Publish, |it| it.created.replace(topic, &new))?;
+    is_done.then_some(()).ok_or_else(changed_meanwhile)
 }
 
-/// Whether clients can change this setting, or it has that value anyway.
-fn has_effect(name: &str, value: &str, retention: Retention) -> bool {
-    let is_same = |config: &Config| config.name == name && config.value == value;
-    CHANGEABLE.contains(&name) || list_configs(&TopicSettings::new(), retention).iter().any(is_same)
-}
-
-/// Warns of settings without effect, and if records can outlive their `retention.ms`. `retention` is the state after the request.
-pub(super) fn warn_of_unmet_settings(topic: &str, settings: &TopicSettings, retention: Retention) {
-    if let Some(age_ns) = settings::wanted_age_ns(settings) {
-        retention.warn_if_longer(topic, age_ns);
-    }
-    let ignored = settings.iter().filter(|(name, value)| !has_effect(name, value, retention));
-    let names = Vec::from_iter(ignored.map(|(name, _)| name.as_str())).join(", ");
-    if !names.is_empty() {
-        warn(format_args!("some settings for the topic '{topic}' have no effect: {}", shown(&names)));
-    }
-}
-
-/// Refuses a new value for a setting that has no effect. An unchanged value is accepted, because tools send all settings back.
-fn check_ignored(
-    request: &ConfigChanges<'_>,
-    old: &TopicSettings,
-    retention: Retention,
-) -> Result<(), Refusal> {
-    let set = request.changes.iter().filter(|change| change.operation == Operation::Set);
-    let mut ignored = set.filter(|change| !has_effect(change.name, change.value, retention));
-    if let Some(new) = ignored.find(|change| old.get(change.name).is_none_or(|value| value != change.value)) {
-        let text =
-            format!("'{}' has no effect here; change only retention.ms and cleanup.policy", shown(new.name));
-        return Err(Code::InvalidConfig.because(text));
-    }
-    Ok(())
-}
-
-/// Refuses a change that would only take effect if the topic's rule were shortened or stopped.
-fn check_not_shortened(
+/// Refuses a new age that no rule would get: one below the topic's rule, or one for a repartition topic.
+fn check_age(
     topic: &str,
     old: &TopicSettings,
     new: &TopicSettings,
     retention: Retention,
 ) -> Result<(), Refusal> {
     let old_ns = settings::wanted_age_ns(old);
-    let needs_shorter_rule = match settings::wanted_age_ns(new) {
+    let new_ns = settings::wanted_age_ns(new);
+    let needs_shorter_rule = match new_ns {
         Some(new_ns) => old_ns.is_none_or(|old_ns| new_ns < old_ns) && Some(new_ns) < retention.rule_ns,
         None => old_ns.is_some() && retention.needs_rule(),
     };
     if needs_shorter_rule {
         return Err(Code::PolicyViolation.because("a client never shortens a rule; use `tercet topic keep`"));
     }
-    if retention.rule_ns.is_some() && settings::wanted_age_ns(new).is_none() {
-        warn(format_args!(
-            "the rule for the topic '{topic}' stays, although its settings ask for none; see `tercet topic keep`"
-        ));
+    if new_ns != old_ns && new_ns != settings::rule_age_ns(topic, new) {
+        return Err(
+            Code::PolicyViolation.because("a repartition topic gets no rule; use `tercet topic keep`")
+        );
     }
     Ok(())
 }

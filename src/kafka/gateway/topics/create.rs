@@ -1,203 +1,120 @@
-//! CreateTopics, and the topics that a request for metadata creates.
+//! CreateTopics and CreatePartitions.
 //!
-//! The log needs no creation of a topic, but Kafka programs list their topics and rely on their settings. So a creation writes a
-//! row to the table of topics (`created.rs`). With `--allow-keep`, it first adds a rule of the archive for the wanted retention.
-//!
-//! A *repartition* topic gets no rule, because Kafka Streams needs its records only until it has read them.
-//!
-//! If the table is full or forbidden, the topic stays in this gateway's memory as *unstored*, and `store_again` retries the row.
+//! The log needs no creation of a topic, but Kafka programs list their topics, and rely on their settings and partitions. So a creation adds
+//! a rule of the archive for the wanted retention (`rules.rs`), and then writes a row to the table of topics (`created.rs`).
 
-use super::Answers;
-use super::configs::warn_of_unmet_settings;
 use super::lookup::Lookup;
-use super::retention::{Retention, is_repartition};
+use super::retention::Retention;
 use super::rules::Keep;
-use super::settings;
-use crate::client::Error;
-use crate::kafka::gateway::Gateway;
-use crate::kafka::gateway::account::{Account, Needs};
-use crate::kafka::gateway::created::{self, TopicSettings, Unstored, unless_lasting};
-use crate::kafka::gateway::warnings::warn;
+use super::{Change, changed_meanwhile, settings};
+use crate::kafka::gateway::account::Needs;
+use crate::kafka::gateway::created::{Created, TopicSettings};
 use crate::kafka::wire::response::TopicResult;
-use crate::kafka::wire::{Code, NewTopic, Refusal};
+use crate::kafka::wire::{Code, NewCount, NewTopic, PARTITIONS_MAX, Refusal};
 
-const UNSTORED_MAX: usize = 10_000;
+/// Kafka's number for the broker's default.
+const DEFAULT: i32 = -1;
 
-pub fn create<'r>(
-    gateway: &Gateway,
-    account: &Account,
-    topics: &[NewTopic<'r>],
-    only_validates: bool,
-) -> Vec<TopicResult<'r>> {
-    let mut answers = Answers::new("create");
-    let answer = |topic: &NewTopic<'r>| {
-        let result = answers.answer(topic.name, || create_one(gateway, account, topic, only_validates));
-        TopicResult { name: topic.name, result }
-    };
-    topics.iter().map(answer).collect()
-}
-
-fn create_one(
-    gateway: &Gateway,
-    account: &Account,
-    new: &NewTopic<'_>,
-    only_validates: bool,
-) -> Result<(), Refusal> {
-    if !gateway.allows_publish {
-        return Err(Refusal::of_read_only());
+impl Change<'_> {
+    pub fn create_topics<'r>(self, topics: &[NewTopic<'r>]) -> Vec<TopicResult<'r>> {
+        let named = topics.iter().map(|new| (new.name, new));
+        self.answer_each("create", named, |new, has_written| self.create_topic(new, has_written))
     }
-    let topic = new.name;
-    let settings: TopicSettings =
-        new.configs.iter().map(|&(name, value)| (name.into(), value.into())).collect();
-    let wanted_ns = settings::wanted_age_ns(&settings);
-    let exists = || Code::TopicAlreadyExists.because("the topic exists already");
-    let _changing = gateway.lock_topics()?;
-    let lookup = Lookup::new(account, &[topic])?;
-    let retention = (!settings.is_empty()).then(|| Retention::read(account, topic)).transpose()?;
-    let is_kept = retention.is_none_or(|retention| retention.meets(&settings));
-    if lookup.exists(topic)? == Some(true) {
-        // Most programs take `TOPIC_ALREADY_EXISTS` for a success, and would never notice that their retention doesn't apply.
-        if !is_kept && !is_repartition(topic) {
-            warn(format_args!(
-                "the topic '{topic}' exists already, and is not kept as long as a client wants; use `tercet topic keep`"
-            ));
+
+    pub fn create_partitions<'r>(self, counts: &[NewCount<'r>]) -> Vec<TopicResult<'r>> {
+        let named = counts.iter().map(|count| (count.topic, *count));
+        self.answer_each("add partitions to", named, |count, has_written| {
+            self.raise_count(*count, has_written)
+        })
+    }
+
+    fn create_topic(self, new: &NewTopic<'_>, has_written: &mut bool) -> Result<(), Refusal> {
+        let Self { gateway, account, only_validates, .. } = self;
+        let topic = new.name;
+        let settings: TopicSettings =
+            new.configs.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+        let partitions = if new.partitions == DEFAULT { 1 } else { new.partitions };
+        let exists = || Code::TopicAlreadyExists.because("the topic exists already");
+        self.check_may_publish(topic)?;
+        let _changing = gateway.lock_topics()?;
+        match account.read_created(topic)? {
+            Some(old) if *has_written && old.partitions == partitions && old.settings == settings => {
+                return Ok(());
+            }
+            Some(_) => return Err(exists()),
+            None if Lookup::new(account, &[topic])?.has_events(topic)? == Some(true) => return Err(exists()),
+            None => {}
         }
-        return Err(exists());
-    }
-    // By default each name works without a creation, so a creation gives a login nothing new, and needs no permission.
-    if gateway.has_unknown_topics() && !account.is_allowed(topic, Needs::Publish)? {
-        return Err(Code::TopicAuthorizationFailed
-            .because("this login may not publish it; change the clients file of the nodes"));
+
+        if new.replicas < 1 && i32::from(new.replicas) != DEFAULT {
+            return Err(
+                Code::InvalidReplicationFactor.because("bad replication factor; use at least 1, or -1")
+            );
+        }
+        self.check_count(partitions)?;
+        // The rule comes before the row. Otherwise a crash between them would leave a topic that exists, and never gets its rule.
+        if !settings.is_empty() {
+            let retention = Retention::read(account, topic)?;
+            settings::check(&TopicSettings::new(), &settings, retention)?;
+            Keep { topic, settings: &settings, is_creation: true, only_validates }
+                .apply(gateway, account, retention)?;
+        }
+        let is_written =
+            self.write(topic, &Created { settings, partitions, ..Created::default() }, has_written)?;
+        is_written.then_some(()).ok_or_else(exists)
     }
 
-    warn_of_layout(account, new)?;
-    settings::check_size(&settings)?;
-    // With `--allow-keep`, clients rely on their settings. So a setting that can't apply is an error, and otherwise only a warning.
-    match settings::check(&settings) {
-        Err(refusal) if gateway.allows_keep => return Err(refusal),
-        Err(refusal) => warn(format_args!("a setting for the new topic '{topic}' has no effect: {refusal}")),
-        Ok(()) => {}
+    fn raise_count(
+        self,
+        NewCount { topic, partitions }: NewCount<'_>,
+        has_written: &mut bool,
+    ) -> Result<(), Refusal> {
+        self.check_may_publish(topic)?;
+        let _changing = self.gateway.lock_topics()?;
+        let old = self.gateway.read_existing(self.account, topic)?;
+        if *has_written && partitions == old.partitions {
+            return Ok(());
+        }
+        if partitions <= old.partitions {
+            let text = format!("the topic has {} partitions already; ask for more", old.partitions);
+            return Err(Code::InvalidPartitions.because(text));
+        }
+        self.check_count(partitions)?;
+        self.write(topic, &Created { partitions, ..old }, has_written)?
+            .then_some(())
+            .ok_or_else(changed_meanwhile)
     }
 
-    let rule_ns = wanted_ns.filter(|_| gateway.allows_keep && !is_repartition(topic));
-    match rule_ns {
-        // This adds or extends the topic's rule in the cluster, unless the request only validates.
-        Some(age_ns) => Keep { topic, age_ns, is_creation: true, only_validates }.apply(account)?,
-        None if is_kept => {}
-        None => check_unkept(topic, &settings)?,
-    }
-    if let Some(retention) = retention {
-        warn_of_unmet_settings(topic, &settings, retention.with_rule(rule_ns));
-    }
-    if only_validates {
-        return Ok(());
+    fn check_may_publish(self, topic: &str) -> Result<(), Refusal> {
+        if !self.gateway.allows_publish {
+            return Err(Refusal::of_read_only());
+        }
+        if !self.account.is_allowed(topic, Needs::Publish)? {
+            return Err(Code::TopicAuthorizationFailed
+                .because("this login may not publish it; change the clients file of the nodes"));
+        }
+        Ok(())
     }
 
-    if rule_ns.is_some() {
-        lookup.warn_of_deleted_records(topic);
-    }
-    // The rule comes before the row. Otherwise a crash between them would leave a topic that exists, and never gets its rule.
-    let added = add(account, topic, settings).and_then(|is_new| is_new.then_some(()).ok_or_else(exists));
-    if let Some(refusal) = added.as_ref().err().filter(|_| rule_ns.is_some()) {
-        warn(format_args!(
-            "the topic '{topic}' is kept as long as a client wants, although its request has failed: {refusal}; check `tercet topic keep`"
-        ));
-    }
-    added
-}
-
-/// A topic has one partition, and a replica on each node.
-fn warn_of_layout(account: &Account, new: &NewTopic<'_>) -> Result<(), Error> {
-    let topic = new.name;
-    if new.partitions > 1 {
-        warn(format_args!("the new topic '{topic}' has one partition, although a client wants more"));
-    }
-    if new.replicas > 1 && account.cluster.archive_state()?.members.len() < new.replicas {
-        warn(format_args!(
-            "the new topic '{topic}' has one replica on each node, although a client wants {}",
-            new.replicas
-        ));
-    }
-    Ok(())
-}
-
-/// Handles a new topic that gets no rule, although the log deletes its records too early. A compacted topic is refused, because it would
-/// lose the last values of its keys. Any other topic causes only a warning.
-fn check_unkept(topic: &str, settings: &TopicSettings) -> Result<(), Refusal> {
-    if settings::is_compacted(settings) {
-        return Err(Code::InvalidConfig.because(
-            "retention would delete the last records of its keys; use `tercet topic keep --forever`, or --allow-keep and a name without -repartition",
-        ));
-    }
-    let advice = if is_repartition(topic) {
-        "if its readers can fall behind the log's retention"
-    } else {
-        "or start the gateway with --allow-keep"
-    };
-    warn(format_args!(
-        "the new topic '{topic}' is not kept for its retention.ms; use `tercet topic keep`, {advice}"
-    ));
-    Ok(())
-}
-
-/// Writes the topic's row unless the row exists, and returns whether the topic is new. `None`: the table is full or forbidden.
-fn store(account: &Account, topic: &str, settings: &TopicSettings) -> Result<Option<bool>, Error> {
-    unless_lasting(account.with_rights(topic, Needs::Publish, |acting| acting.created.add(topic, settings)))
-}
-
-/// Writes the topic's row, or else remembers the topic as unstored. Returns whether the topic is new.
-fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, Refusal> {
-    if let Some(is_new) = store(account, topic, &settings)? {
-        return Ok(is_new);
-    }
-    let start = Lookup::new(account, &[])?.deletion_start(topic);
-    let mut unstored = account.created.unstored.lock();
-    if unstored.len() >= UNSTORED_MAX {
-        return Err(
-            Code::PolicyViolation.because("too many topics wait for their table; see the gateway's log")
-        );
-    }
-    unstored.insert(topic.to_owned(), Unstored { settings, start });
-    Ok(true)
-}
-
-/// Creates a topic without settings, because a Metadata request names it.
-pub(super) fn add_automatically(account: &Account, lookup: Lookup<'_>, topic: &str) -> Result<(), Refusal> {
-    let is_new = add(account, topic, TopicSettings::new())?;
-    if is_new && lookup.last_deletion(topic).is_some() {
-        warn(format_args!(
-            "a request for metadata has created the deleted topic '{topic}' again, without settings; if it needs a rule, use `tercet topic keep`"
-        ));
-    }
-    Ok(())
-}
-
-/// Writes the topic's row so that lists show the topic. This is for gateways that treat each valid name as an existing topic.
-pub(super) fn add_to_list(account: &Account, topic: &str) -> Result<(), Error> {
-    if account.created.was_seen(topic) || account.created.unstored.lock().contains_key(topic) {
-        return Ok(());
-    }
-    store(account, topic, &TopicSettings::new()).map(drop)
-}
-
-/// Stores the topics that the table has not taken before.
-pub fn store_again(gateway: &Gateway, account: &Account) -> Result<(), Refusal> {
-    if account.created.unstored.lock().is_empty() {
-        return Ok(());
-    }
-    let _changing = gateway.lock_topics()?;
-    // A new lookup forgets the unstored topics that were deleted meanwhile.
-    Lookup::new(account, &[])?;
-    let deadline = account.cluster.now() + created::TIMEOUT;
-    let all = account.created.unstored.lock().clone();
-    for (topic, unstored) in all.iter().take_while(|_| account.cluster.now() < deadline) {
-        let Some(is_new) = store(account, topic, &unstored.settings)? else { continue };
-        account.created.unstored.lock().remove(topic);
-        if !is_new && !unstored.settings.is_empty() {
-            warn(format_args!(
-                "the topic '{topic}' was created twice, and has the settings of the other request; check them"
-            ));
+    fn check_count(self, partitions: i32) -> Result<(), Refusal> {
+        match partitions {
+            1 => Ok(()),
+            2..=PARTITIONS_MAX if self.gateway.has_strict_topics => self.gateway.brokers.check_partitions(),
+            // Clients would see the topic with one partition before its creation, and begin with that.
+            2..=PARTITIONS_MAX => Err(Code::PolicyViolation.because(
+                "partitions need strict topics; start this tercet kafka without --strict-topics=false",
+            )),
+            _ => Err(Code::InvalidPartitions
+                .because(format!("bad number of partitions; use 1 to {PARTITIONS_MAX}"))),
         }
     }
-    Ok(())
+
+    /// False: the row has another version.
+    fn write(self, topic: &str, row: &Created, has_written: &mut bool) -> Result<bool, Refusal> {
+        if self.only_validates {
+            return Ok(true);
+        }
+        *has_written = true;
+        Ok(self.account.with_rights(topic, Needs::Publish, |acting| acting.created.replace(topic, row))?)
+    }
 }

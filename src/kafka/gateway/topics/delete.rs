@@ -1,53 +1,48 @@
 //! DeleteTopics. The events stay in the log, and Kafka clients no longer get them.
 //!
 //! A deletion has five steps. It deletes the topic's producers, stores the new start offset (`deletions.rs`), and deletes the
-//! positions of groups. Then it stops the archive rule that a client has made (`rules.rs`), and removes the topic's row
-//! (`created.rs`).
+//! positions of groups with the gaps of the partitions. Then it stops the archive rule that a client has made (`rules.rs`), and
+//! removes the topic's row (`created.rs`).
 //!
 //! No entry of the log can do all steps. The row stays until the last step, so a request that has failed can be repeated.
 
-use std::time::Duration;
-
 use super::lookup::Lookup;
 use super::rules::stop_own_rule;
-use super::{Answers, changed_meanwhile, unknown_topic};
+use super::{Change, changed_meanwhile, unknown_topic};
 use crate::client::{ConsumerStatus, Error, TableStatus};
 use crate::entry::LATER_PREFIX;
 use crate::kafka::gateway::account::Account;
 use crate::kafka::gateway::deletions::Deletion;
 use crate::kafka::gateway::ends::AGE_MAX;
+use crate::kafka::gateway::gaps::Gaps;
 use crate::kafka::gateway::positions::GroupName;
 use crate::kafka::gateway::warnings::warn;
 use crate::kafka::gateway::{Gateway, producers};
 use crate::kafka::wire::response::TopicResult;
 use crate::kafka::wire::{Code, Refusal};
 
-/// `accepted` is when the client's connection began.
-pub fn delete<'r>(
-    gateway: &Gateway,
-    account: &Account,
-    topics: &[&'r str],
-    accepted: Duration,
-) -> Vec<TopicResult<'r>> {
-    // If this process was suspended (`pauses.rs`), the client may have repeated its request at another gateway, and filled a new topic.
-    // So the steps check for a pause before they delete.
-    let check_age = || match gateway.predates_pause(accepted) {
-        true => Err(Error::NotReady { text: "this gateway has paused; try again".to_owned() }),
-        false => Ok(()),
-    };
-    let mut answers = Answers::new("delete");
-    let answer = |&name: &&'r str| {
-        let result = answers.answer(name, || delete_one(gateway, account, name, &check_age));
-        TopicResult { name, result }
-    };
-    let results: Vec<_> = topics.iter().map(answer).collect();
-    let deleted = Vec::from_iter(results.iter().filter(|topic| topic.result.is_ok()).map(|topic| topic.name));
-    if !deleted.is_empty()
-        && let Err(error) = wait_for_gateways(account, &deleted)
-    {
-        warn(format_args!("cannot check that the deleted topics have no new records: {error}"));
+impl Change<'_> {
+    pub fn delete_topics<'r>(self, topics: &[&'r str]) -> Vec<TopicResult<'r>> {
+        let Self { gateway, account, accepted, .. } = self;
+        // If this process was suspended (`pauses.rs`), the client may have repeated its request at another gateway, and filled a new
+        // topic. So the steps check for a pause before they delete.
+        let check_age = || match gateway.predates_pause(accepted) {
+            true => Err(Error::NotReady { text: "this gateway has paused; try again".to_owned() }),
+            false => Ok(()),
+        };
+        let results =
+            self.answer_each("delete", topics.iter().map(|topic| (*topic, *topic)), |topic, has_written| {
+                delete_one(gateway, account, topic, &check_age, has_written)
+            });
+        let deleted =
+            Vec::from_iter(results.iter().filter(|topic| topic.result.is_ok()).map(|topic| topic.name));
+        if !deleted.is_empty()
+            && let Err(error) = wait_for_gateways(account, &deleted)
+        {
+            warn(format_args!("cannot check that the deleted topics have no new records: {error}"));
+        }
+        results
     }
-    results
 }
 
 /// Waits until the caches of all gateways are too old to hide the deletions. Warns if producers have written to a topic meanwhile.
@@ -67,6 +62,7 @@ fn delete_one(
     account: &Account,
     topic: &str,
     check_age: &impl Fn() -> Result<(), Error>,
+    has_written: &mut bool,
 ) -> Result<(), Refusal> {
     if !gateway.allows_delete {
         return Err(Code::TopicDeletionDisabled
@@ -75,28 +71,31 @@ fn delete_one(
     account.check_administrator()?;
     let _changing = gateway.lock_topics()?;
     let lookup = Lookup::new(account, &[topic])?;
-    let created = lookup.read_created(topic)?;
-    if created.is_none() && list_positions(account, topic)?.is_empty() && lookup.exists(topic)? != Some(true)
+    let created = account.read_created(topic)?;
+    if created.is_none()
+        && list_positions(account, topic)?.is_empty()
+        && lookup.has_events(topic)? != Some(true)
     {
-        return Err(unknown_topic());
+        return if *has_written { Ok(()) } else { Err(unknown_topic()) };
     }
-    let remaining = describe_remaining_rows(account, topic)?;
+    check_no_rows(account, topic)?;
     // Clients of deleted producers send their open batches again. The producers go first, so that the first copies are before `start`.
     delete_producers(account, topic, check_age)?;
     let start = account.cluster.last_offset()?.unwrap_or(0) + 1;
     check_age()?;
+    *has_written = true;
     let deletion = Deletion::store(&account.cluster, topic, start)?;
     assert!(deletion.start >= start, "a deletion hides all records from before its request");
     tracing::info!(
         "the topic '{topic}' is deleted, so Kafka clients get no record before offset {}",
         deletion.start
     );
-    remaining.into_iter().for_each(|rows| warn(format_args!("the deleted topic '{topic}' still has {rows}")));
     // A position beyond the deletion's row belongs to a new topic with the same name, and stays.
     for consumer in list_positions(account, topic)?.iter().filter(|it| it.position <= Some(deletion.offset)) {
         check_age()?;
         account.with_store(topic, |store| store.delete(&consumer.name))?;
     }
+    Gaps::delete(&account.cluster, topic)?;
     stop_own_rule(account, topic, deletion, check_age)?;
     match created.and_then(|created| created.version) {
         Some(version) if !account.created.remove(topic, version)? => Err(changed_meanwhile()),
@@ -104,13 +103,18 @@ fn delete_one(
     }
 }
 
-/// Describes what Tercet's own clients have stored for this topic, beside its events.
-fn describe_remaining_rows(account: &Account, topic: &str) -> Result<Vec<&'static str>, Error> {
+/// Fails if Tercet's own clients have stored more than events for this topic. These would outlast the deletion.
+fn check_no_rows(account: &Account, topic: &str) -> Result<(), Refusal> {
     let describe = |table: &TableStatus| match table.name.strip_prefix(LATER_PREFIX) {
-        Some(target) => (target == topic).then_some("delayed events, which will appear in it; cancel them"),
-        None => (table.name == topic).then_some("the rows of its table; use `tercet table` to delete them"),
+        Some(target) => {
+            (target == topic).then_some("the topic has delayed events; cancel them with `tercet timer`")
+        }
+        None => {
+            (table.name == topic).then_some("the topic is a table with rows; delete them with `tercet table`")
+        }
     };
-    Ok(account.cluster.tables()?.iter().filter(|table| table.rows > 0).filter_map(describe).collect())
+    let reason = account.cluster.tables()?.iter().filter(|table| table.rows > 0).find_map(describe);
+    reason.map_or(Ok(()), |reason| Err(Code::PolicyViolation.because(reason)))
 }
 
 /// The prefixes of the accounts that can have this producer or consumer: `kafka/`, or `CERTIFICATE/kafka/`.

@@ -1,17 +1,15 @@
 //! Whether a topic exists: it has events, or a client has created it.
 //!
-//! No single place knows that. A lookup combines the high watermarks, the table of created topics, and the topics that wait for
-//! that table. If the login may not read these, the gateway's own account helps. A lookup writes nothing to the cluster.
-//!
-//! In memory, `Lookup::new` updates the high watermarks, and drops the waiting (*unstored*) topics that were deleted meanwhile.
+//! No single place knows that. A lookup combines the high watermarks and the table of created topics. If the login may not read these, the
+//! gateway's own account helps. A lookup updates the high watermarks, and writes nothing to the cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::unknown_topic;
 use crate::client::Error;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
-use crate::kafka::gateway::created::{Created, unless_lasting};
+use crate::kafka::gateway::created::{Created, is_changelog};
 use crate::kafka::gateway::deletions::Deletion;
 use crate::kafka::gateway::warnings::warn;
 use crate::kafka::wire::{Code, Refusal};
@@ -24,6 +22,25 @@ pub struct Lookup<'a> {
     counting: Option<&'a Account>,
 }
 
+impl Gateway {
+    /// `None`: no client has created the topic. Only a gateway without strict topics works without the permission to know that.
+    pub(super) fn read_created(&self, account: &Account, topic: &str) -> Result<Option<Created>, Error> {
+        match account.read_created(topic) {
+            Err(Error::Refused { .. }) if !self.has_strict_topics => Ok(None),
+            created => created,
+        }
+    }
+
+    /// The row of a topic that must exist. A topic that only has events gets the default one.
+    pub(super) fn read_existing(&self, account: &Account, topic: &str) -> Result<Created, Refusal> {
+        if let Some(created) = self.read_created(account, topic)? {
+            return Ok(created);
+        }
+        Lookup::new(account, &[topic])?.check_written(self, topic, is_changelog(topic))?;
+        Ok(Created::default())
+    }
+}
+
 impl<'a> Lookup<'a> {
     pub fn new(account: &'a Account, topics: &[&str]) -> Result<Self, Error> {
         let mut lookup = Self { account, counting: None };
@@ -33,11 +50,6 @@ impl<'a> Lookup<'a> {
                 break;
             }
         }
-        account
-            .created
-            .unstored
-            .lock()
-            .retain(|topic, unstored| unstored.start >= lookup.deletion_start(topic));
         Ok(lookup)
     }
 
@@ -45,84 +57,54 @@ impl<'a> Lookup<'a> {
         self.counting?.ends.watermarks().deletions.find(topic)
     }
 
-    /// Zero: the topic was never deleted.
-    pub fn deletion_start(self, topic: &str) -> u64 {
-        self.last_deletion(topic).map_or(0, |deletion| deletion.start)
-    }
-
-    /// Warns if a new rule of the archive also keeps records from before the topic's deletion. A rule includes all events still stored.
-    pub fn warn_of_deleted_records(self, topic: &str) {
-        let start = self.deletion_start(topic);
-        let may_have_some = self.counting.is_some_and(|counting| {
-            // An account's watermarks leave out the topics that it may not read, so assume that deleted records remain.
-            if start > 0 && counting.ends.check_readable(topic).is_err() {
-                return true;
-            }
-            let watermarks = counting.ends.watermarks();
-            let first_stored = watermarks.first_stored(topic);
-            first_stored < start && first_stored <= watermarks.last_offset(topic)
-        });
-        if may_have_some {
-            warn(format_args!(
-                "the rule for '{topic}' also keeps its deleted records before offset {start}, which only Tercet's own readers get; to remove them, use `tercet topic erase`"
-            ));
-        }
-    }
-
     fn may_read_any(self) -> bool {
         self.counting.is_some_and(|counting| counting.id == self.account.id)
     }
 
-    pub fn list(self) -> Result<BTreeSet<String>, Error> {
-        let mut all = unless_lasting(self.list_created())?.unwrap_or_default();
-        all.extend(self.account.created.unstored.lock().keys().cloned());
-        if self.may_read_any() {
-            let ends = &self.account.ends;
-            let counted = ends.watermarks().list_topics()?;
-            let mut uncreated = counted.iter().filter(|topic| !all.contains(*topic));
-            // `has_counted_events` notes in the watermarks which topics have no event left, so the second list leaves these topics out.
-            if let Err(error) = uncreated.try_for_each(|topic| ends.has_counted_events(topic).map(drop)) {
-                warn(format_args!("lists can show topics whose events are all erased: {error}"));
-            }
-            all.extend(ends.watermarks().list_topics()?);
-        } else {
+    /// The topics with events. It doesn't ask whether those of a topic that `is_created` are all erased.
+    pub fn list_written(self, is_created: impl Fn(&str) -> bool) -> Result<BTreeSet<String>, Error> {
+        if !self.may_read_any() {
             warn(
                 "a login may read no events, so its list of topics has only those that clients have created",
             );
+            return Ok(BTreeSet::new());
         }
-        Ok(all)
+        let ends = &self.account.ends;
+        let counted = ends.watermarks().list_topics()?;
+        let mut uncreated = counted.iter().filter(|topic| !is_created(topic));
+        // `has_counted_events` notes in the watermarks which topics have no event left, so the second list leaves these topics out.
+        if let Err(error) = uncreated.try_for_each(|topic| ends.has_counted_events(topic).map(drop)) {
+            warn(format_args!("lists can show topics whose events are all erased: {error}"));
+        }
+        ends.watermarks().list_topics()
     }
 
     /// The topics in the table. If only the gateway may read the table, the login gets just the topics that it may read or publish.
-    fn list_created(self) -> Result<BTreeSet<String>, Error> {
+    pub fn list_created(self) -> Result<BTreeMap<String, Result<Created, Error>>, Error> {
         let all = match (self.account.created.list(), self.account.of_gateway()) {
             (Err(Error::Refused { .. }), Some(gateway)) => gateway.created.list()?,
-            (own, _) => return Ok(own?.into_keys().collect()),
+            (own, _) => return own,
         };
-        let mut allowed = BTreeSet::new();
-        for topic in all.into_keys() {
+        let mut allowed = BTreeMap::new();
+        for (topic, created) in all {
             if self.account.is_allowed(&topic, Needs::ReadOrPublish)? {
-                allowed.insert(topic);
+                allowed.insert(topic, created);
             }
         }
         Ok(allowed)
     }
 
-    /// `None`: no client has created the topic, or the login may not know that.
-    pub fn read_created(self, topic: &str) -> Result<Option<Created>, Error> {
-        let stored =
-            self.account.with_rights(topic, Needs::ReadOrPublish, |acting| acting.created.read(topic));
-        let unstored = || {
-            let settings = self.account.created.unstored.lock().get(topic)?.settings.clone();
-            Some(Created { settings, version: None })
-        };
-        Ok(unless_lasting(stored)?.flatten().or_else(unstored))
+    /// Whether the topic was created, or has events. `None`: the permissions don't allow an answer.
+    pub fn exists(self, topic: &str) -> Result<Option<bool>, Error> {
+        match unless_refused(self.account.read_created(topic))?.flatten() {
+            Some(_) => Ok(Some(true)),
+            None => self.has_events(topic),
+        }
     }
 
-    /// Whether the topic has events, or was created. `None`: the permissions don't allow an answer.
-    pub fn exists(self, topic: &str) -> Result<Option<bool>, Error> {
-        let has_events = self.may_read_any() && self.account.ends.has_counted_events(topic)?;
-        if has_events || self.read_created(topic)?.is_some() {
+    /// `None`: the permissions don't allow an answer.
+    pub fn has_events(self, topic: &str) -> Result<Option<bool>, Error> {
+        if self.may_read_any() && self.account.ends.has_counted_events(topic)? {
             return Ok(Some(true));
         }
         // Finding no events proves nothing yet, because the watermarks leave out unreadable topics and uncounted parts of the archive.
@@ -142,14 +124,13 @@ impl<'a> Lookup<'a> {
         Ok(exists)
     }
 
-    /// Fails for a name that a request can't use unless it creates the topic. With `must_exist`, the topic must exist even without
-    /// `--strict-topics`.
-    pub fn check_known(self, gateway: &Gateway, topic: &str, must_exist: bool) -> Result<(), Refusal> {
-        let was_deleted = gateway.allows_delete && self.last_deletion(topic).is_some();
+    /// For a topic without a row: fails if a request can't use it. With `must_exist`, it needs events even without strict topics.
+    pub fn check_written(self, gateway: &Gateway, topic: &str, must_exist: bool) -> Result<(), Refusal> {
+        let was_deleted = self.last_deletion(topic).is_some();
         if !(must_exist || was_deleted || gateway.has_strict_topics) {
             return Ok(());
         }
-        match self.exists(topic)? {
+        match self.has_events(topic)? {
             Some(false) => Err(unknown_topic()),
             None if gateway.has_strict_topics => Err(Code::TopicAuthorizationFailed.because(
                 "this client may not read it, and so can't know whether it exists; allow that, or give the gateway a --tls-cert that may",

@@ -1,39 +1,41 @@
 //! Requests about topics: which exist, their settings, and their creation and deletion.
 //!
-//! Programs act on these answers. A program that gets 'it exists' never asks for compaction, and retention then deletes its state.
-//! So an answer that can't be verified at the moment is an error that clients retry. Only a missing permission gets a final error.
+//! Programs act on these answers. So a request that succeeds has Kafka's effect, and an answer that can't be verified at the moment is an
+//! error that clients retry. Keeping records for longer than a client has asked counts as that effect.
 //!
-//! This file answers Metadata, which can create the topics that it names, and so write to the cluster. [`is_deleted`] checks the topic of a
-//! produced batch or a committed offset. That check can update the accounts' watermarks in memory.
+//! This file has what all these requests share. [`is_deleted`] checks the topic of a produced batch or a committed offset. That check can
+//! update the accounts' watermarks in memory.
 
 mod configs;
 mod create;
 mod delete;
 mod lookup;
+mod metadata;
 mod retention;
 mod rules;
 mod settings;
-mod unkept;
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
 
 pub use self::configs::{alter_configs, describe_configs};
-pub use self::create::{create, store_again};
-pub use self::delete::delete;
 use self::lookup::Lookup;
-pub use self::rules::disown_rule;
-pub use self::unkept::{read_wanted_ages, warn_of_unkept_topics};
+pub use self::metadata::metadata;
+pub use self::rules::{disown_rule, keep_earlier_topics, read_wanted_ages};
 use super::Gateway;
-use super::account::Needs;
 use super::account::{Account, TIMEOUT};
-use super::created::{is_changelog, is_state};
+use super::created::is_lasting;
 use super::warnings::warn;
 use crate::base::text::shown;
 use crate::client::Error;
-use crate::kafka::wire::response::{Metadata, TopicLeader};
+use crate::kafka::wire::response::TopicResult;
 use crate::kafka::wire::{Code, Refusal, is_valid_topic};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A client that has gone keeps its thread for at most this long.
+const WAIT_MAX: Duration = Duration::from_secs(300);
 
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
@@ -42,7 +44,7 @@ impl From<Error> for Refusal {
             Error::BadName(_) | Error::NeedsUpgrade { .. } | Error::EventTooLarge { .. } => {
                 Code::InvalidConfig
             }
-            Error::TablesFull { .. } => Code::PolicyViolation,
+            _ if is_lasting(&error) => Code::PolicyViolation,
             _ => Code::RequestTimedOut,
         };
         code.because(error.to_string())
@@ -79,6 +81,52 @@ impl Answers {
     }
 }
 
+/// A request that creates or deletes topics, or adds partitions.
+#[derive(Clone, Copy)]
+pub struct Change<'a> {
+    pub gateway: &'a Gateway,
+    pub account: &'a Account,
+    /// When the client's connection began.
+    pub accepted: Duration,
+    pub timeout_ms: i32,
+    pub only_validates: bool,
+}
+
+impl Change<'_> {
+    /// Runs `work` for each topic. Clients don't retry a timeout, so this does, until the request's own timeout. `work` gets a flag that it
+    /// sets before its last write, so that a later attempt can recognize its own success.
+    fn answer_each<'r, T>(
+        self,
+        verb: &'static str,
+        topics: impl Iterator<Item = (&'r str, T)>,
+        work: impl Fn(&T, &mut bool) -> Result<(), Refusal>,
+    ) -> Vec<TopicResult<'r>> {
+        let Self { gateway, accepted, .. } = self;
+        let timeout = Duration::from_millis(self.timeout_ms.max(0).unsigned_abs().into());
+        let deadline = gateway.cluster.now() + timeout.min(WAIT_MAX);
+        let is_awaited = || {
+            gateway.cluster.now() + RETRY_PAUSE < deadline
+                && !gateway.predates_pause(accepted)
+                && !gateway.is_stopping.load(Ordering::SeqCst)
+        };
+        let retry = |asked: &T| {
+            let mut has_written = false;
+            loop {
+                match work(asked, &mut has_written) {
+                    Err(refusal) if refusal.code == Code::RequestTimedOut && is_awaited() => {
+                        gateway.cluster.wait(&mut [], RETRY_PAUSE)?;
+                    }
+                    result => return result,
+                }
+            }
+        };
+        let mut answers = Answers::new(verb);
+        topics
+            .map(|(name, asked)| TopicResult { name, result: answers.answer(name, || retry(&asked)) })
+            .collect()
+    }
+}
+
 fn unknown_topic() -> Refusal {
     Code::UnknownTopicOrPartition.because("the topic doesn't exist; create it")
 }
@@ -88,11 +136,6 @@ fn changed_meanwhile() -> Refusal {
 }
 
 impl Gateway {
-    /// Whether any valid name can be unknown, and not only that of a changelog.
-    const fn has_unknown_topics(&self) -> bool {
-        self.has_strict_topics || self.allows_delete
-    }
-
     /// A change has several steps. Without this lock, a deletion could stop the rule of a new topic.
     fn lock_topics(&self) -> Result<MutexGuard<'_, ()>, Refusal> {
         let guard = self.topic_changes.try_lock_for(TIMEOUT);
@@ -100,84 +143,8 @@ impl Gateway {
     }
 }
 
-/// Answers Metadata. `topics` is `None` for all topics. That list has no field for an error, so an error closes the connection.
-pub fn metadata<'a>(
-    gateway: &'a Gateway,
-    account: &Account,
-    topics: Option<&[&str]>,
-    creates_topics: bool,
-) -> Result<Metadata<'a>, Error> {
-    let found = match topics {
-        None => Lookup::new(account, &[])?.list()?.into_iter().map(|topic| (topic, Ok(()))).collect(),
-        Some(topics) => {
-            let results = check_names(gateway, account, topics, creates_topics);
-            Vec::from_iter(topics.iter().map(|topic| (*topic).to_owned()).zip(results))
-        }
-    };
-    let add_leader = |(topic, result): (String, Result<(), Refusal>)| {
-        let leader = match result.map_err(|refusal| refusal.code) {
-            Ok(()) => Ok(gateway.brokers.choose(&topic).id),
-            Err(Code::RequestTimedOut) => Err(Code::LeaderNotAvailable),
-            Err(code) => Err(code),
-        };
-        TopicLeader { name: topic, leader }
-    };
-    Ok(Metadata {
-        topics: found.into_iter().map(add_leader).collect(),
-        // The cluster's id doesn't change, so facts of any age will do.
-        cluster_id: account.facts.get(Duration::MAX).map(|facts| facts.cluster_id.to_string()),
-        // Any gateway can act as the controller. A fixed name makes all gateways choose the same.
-        controller: gateway.brokers.choose("").id,
-        // Tools name no topic and ask each listed gateway, so they get only the gateways that are up. Producers and readers get all
-        // gateways, because some never return to a gateway that was left out.
-        brokers: match topics {
-            Some([_, ..]) => gateway.brokers.all.iter().collect(),
-            _ => gateway.brokers.up().collect(),
-        },
-    })
-}
-
-/// Checks the topics of a request for metadata, and creates them if allowed. If that takes too long, later requests create the
-/// rest.
-fn check_names(
-    gateway: &Gateway,
-    account: &Account,
-    topics: &[&str],
-    creates_topics: bool,
-) -> Vec<Result<(), Refusal>> {
-    let deadline = account.cluster.now() + TIMEOUT;
-    let mut answers = Answers::new("look up");
-    let mut lookup = None;
-    let mut look_up = || lookup.get_or_insert_with(|| Lookup::new(account, topics)).clone();
-    let check = |topic: &&str| {
-        // Stream processors ask for compaction only when they create their state topics themselves. So a missing changelog must look
-        // unknown, and Metadata creates no state topic.
-        let must_exist = is_changelog(topic) && !creates_topics;
-        let can_be_unknown = must_exist || gateway.has_unknown_topics();
-        let creates = creates_topics && gateway.allows_publish && !is_state(topic);
-        let result = answers.answer(topic, || match (creates, can_be_unknown) {
-            (true, _) if account.cluster.now() >= deadline => {
-                Err(Code::RequestTimedOut.because("the request has too many new topics; repeat it"))
-            }
-            (true, true) if look_up()?.read_created(topic)?.is_some() => Ok(()),
-            (true, true) if account.is_allowed(topic, Needs::Publish)? => {
-                create::add_automatically(account, look_up()?, topic)
-            }
-            (true, false) => Ok(create::add_to_list(account, topic)?),
-            (_, true) => look_up()?.check_known(gateway, topic, must_exist),
-            (false, false) => Ok(()),
-        });
-        // Clients can use this topic without its row, so a failure to write the row is no error for them.
-        if is_valid_topic(topic) && !can_be_unknown { Ok(()) } else { result }
-    };
-    topics.iter().map(check).collect()
-}
-
 /// Whether a client has deleted the topic, and it doesn't exist again. Each batch asks this, so it seldom waits for the cluster.
-pub fn is_deleted(gateway: &Gateway, account: &Account, topic: &str) -> Result<bool, Error> {
-    if !gateway.has_unknown_topics() {
-        return Ok(false);
-    }
+pub fn is_deleted(account: &Account, topic: &str) -> Result<bool, Error> {
     for acting in account.gateway_and_own() {
         if !acting.ends.follow_deletions(topic)? {
             continue;

@@ -15,7 +15,6 @@ use crate::entry::{ArchiveRules, FOREVER_NS};
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
 use crate::kafka::gateway::created::TopicSettings;
 use crate::kafka::gateway::facts::Facts;
-use crate::kafka::gateway::warnings::warn;
 
 /// The topics of one request share a status of the nodes.
 const FACTS_AGE_MAX: Duration = Duration::from_millis(100);
@@ -68,12 +67,8 @@ impl Retention {
         Ok(retention)
     }
 
-    pub fn new(facts: Facts, rule_ns: Option<u64>) -> Self {
+    fn new(facts: Facts, rule_ns: Option<u64>) -> Self {
         Self { log: LogLimits::of(facts), log_now: LogLimits::of(facts), rule_ns, is_known: true }
-    }
-
-    pub fn with_rule(self, rule_ns: Option<u64>) -> Self {
-        Self { rule_ns: self.rule_ns.max(rule_ns), ..self }
     }
 
     /// What applies at the moment. If the settings of the nodes differ, that is more than can be promised.
@@ -84,15 +79,6 @@ impl Retention {
     /// The size of the log at which records are deleted whatever their age. `None`: there is no such limit, or a rule keeps the topic.
     pub fn bytes(self) -> Option<u64> {
         self.log.bytes.filter(|_| self.rule_ns.is_none())
-    }
-
-    /// Warns if the cluster can keep records for longer than `wanted_ns`, because some programs rely on their deletion.
-    pub fn warn_if_longer(self, topic: &str, wanted_ns: u64) {
-        if wanted_ns < self.log_now.age_ns.max(self.age_ns()) {
-            warn(format_args!(
-                "the log or another rule can keep the topic '{topic}' for longer than its retention.ms; check log.retention_age, and `tercet topic keep`"
-            ));
-        }
     }
 
     /// Kafka has no setting for 'this age, or until the log has its size, whichever is later'. That case gives the rule's age.
@@ -116,11 +102,6 @@ impl Retention {
     pub fn keeps_for(self, age_ns: u64) -> bool {
         self.bytes().is_none() && self.age_ns() >= age_ns
     }
-}
-
-/// Kafka Streams deletes the records of such a topic itself when it has read them, so it gets no rule.
-pub fn is_repartition(topic: &str) -> bool {
-    topic.ends_with("-repartition")
 }
 
 pub fn read_rules(account: &Account) -> Result<ArchiveRules, Error> {

@@ -5,17 +5,24 @@
 //! But release 0.4 has left such rows, and a restore can bring one back. So the row has the rule's first index and its age. A rule
 //! that differs may be an operator's, and stays.
 //!
-//! `Keep::apply` and `stop_own_rule` change the cluster's rules and the table. `disown_rule` only deletes a row.
+//! A topic that asks for a retention gets its rule even if the log keeps it for long enough today, because an operator can shorten that.
+//!
+//! `Keep::apply`, `keep_earlier_topics` and `stop_own_rule` change the cluster's rules and the table. `disown_rule` only deletes a row.
 
-use super::retention::read_rules;
+use std::collections::BTreeMap;
+
+use super::retention::{Retention, read_rules};
+use super::settings;
 use crate::base::text::shown;
 use crate::base::units::days_text;
 use crate::client::{ArchiveChange, Cluster, Error};
 use crate::entry::{ArchiveRules, FOREVER_NS};
-use crate::kafka::gateway::account::{Account, Needs};
-use crate::kafka::gateway::created::has_no_conflict;
+use crate::kafka::gateway::Gateway;
+use crate::kafka::gateway::account::{Account, Needs, unless_refused};
+use crate::kafka::gateway::created::{CreatedTopics, TopicSettings, has_no_conflict};
 use crate::kafka::gateway::deletions::Deletion;
 use crate::kafka::gateway::warnings::warn;
+use crate::kafka::wire::{Code, Refusal};
 
 /// The table with a row for each own rule. Only administrators change rules, so ordinary logins need no permission for this table.
 const TABLE: &str = "kafka/rules";
@@ -32,23 +39,40 @@ fn read_own_row_offset(account: &Account, topic: &str, identity: &str) -> Result
     Ok(row.filter(|row| row.value == identity.as_bytes()).map(|row| row.offset))
 }
 
-/// A request that keeps a topic for at least some time. It never shortens a rule.
+/// A request that keeps a topic for as long as its settings ask. It never shortens a rule.
 #[derive(Clone, Copy)]
 pub struct Keep<'a> {
     pub topic: &'a str,
-    pub age_ns: u64,
+    pub settings: &'a TopicSettings,
     /// The request is CreateTopics. Only then does a new rule count as own.
     pub is_creation: bool,
     pub only_validates: bool,
 }
 
 impl Keep<'_> {
-    pub fn apply(self, account: &Account) -> Result<(), Error> {
-        account.with_rights(self.topic, Needs::Publish, |acting| self.apply_as(acting))
+    /// `retention` is what applies to the topic now.
+    pub fn apply(self, gateway: &Gateway, account: &Account, retention: Retention) -> Result<(), Refusal> {
+        let Some(age_ns) = settings::rule_age_ns(self.topic, self.settings) else { return Ok(()) };
+        let refuse = |reason: &str| {
+            Err(Code::PolicyViolation.because(format!("{reason}, or use `tercet topic keep`")))
+        };
+        if !gateway.allows_keep && !retention.keeps_for(age_ns) {
+            return refuse(
+                "the log deletes records sooner than the topic asks; start this tercet kafka with --allow-keep",
+            );
+        }
+        match account.with_rights(self.topic, Needs::Publish, |acting| self.apply_as(acting, age_ns)) {
+            Err(Error::Refused { .. }) => refuse(
+                "its retention needs a rule; give this tercet kafka the --tls-cert of an administrator",
+            ),
+            // The cluster has too many rules, and says what to do.
+            Err(Error::BadName(text)) => Err(Code::PolicyViolation.because(text)),
+            applied => Ok(applied?),
+        }
     }
 
-    fn apply_as(self, acting: &Account) -> Result<(), Error> {
-        let Self { topic, age_ns, .. } = self;
+    fn apply_as(self, acting: &Account, age_ns: u64) -> Result<(), Error> {
+        let topic = self.topic;
         let rules = read_rules(acting)?;
         if rules.effective_age_ns(topic) >= Some(age_ns) {
             return Ok(());
@@ -73,7 +97,7 @@ impl Keep<'_> {
         let age = if age_ns == FOREVER_NS { "ever".to_owned() } else { days_text(age_ns) };
         tracing::info!("a client has asked to keep the topic '{topic}' for {age}, and a rule does that now");
         // A failure is only logged. A retry would not help: it would find the rule, and return without writing the row.
-        if is_own && let Err(error) = self.note_as_own(acting) {
+        if is_own && let Err(error) = self.note_as_own(acting, age_ns) {
             warn(format_args!(
                 "the rule for '{}' will stay if a client deletes that topic: {error}",
                 shown(topic)
@@ -82,14 +106,49 @@ impl Keep<'_> {
         Ok(())
     }
 
-    fn note_as_own(self, acting: &Account) -> Result<(), Error> {
+    fn note_as_own(self, acting: &Account, age_ns: u64) -> Result<(), Error> {
         let rules = read_rules(acting)?;
-        let is_unchanged = rules.effective_age_ns(self.topic) == Some(self.age_ns);
+        let is_unchanged = rules.effective_age_ns(self.topic) == Some(age_ns);
         match identify(&rules, self.topic).filter(|_| is_unchanged) {
             Some(identity) => acting.cluster.table(TABLE)?.put(self.topic, identity).map(drop),
             None => Ok(()),
         }
     }
+}
+
+/// Adds the rules that gateways of release 0.5 have left out. It then writes each topic's row again, so that this happens only once, and
+/// brings back no rule that an operator stops later.
+pub fn keep_earlier_topics(gateway: &Gateway, account: &Account) -> Result<(), Refusal> {
+    let mut result = Ok(());
+    for (topic, created) in unless_refused(account.created.list())?.unwrap_or_default() {
+        let Some(created) = created.ok().filter(|created| created.is_of_previous_release) else { continue };
+        let settings = &created.settings;
+        if settings::rule_age_ns(&topic, settings).is_none() {
+            continue;
+        }
+        let _changing = gateway.lock_topics()?;
+        let rules = read_rules(account)?;
+        let is_operators =
+            rules.effective_age_ns(&topic).is_some() || rules.stops.iter().any(|it| it.matches(&topic));
+        if !is_operators && account.created.read(&topic)?.as_ref() == Some(&created) {
+            let keep = Keep { topic: &topic, settings, is_creation: true, only_validates: false };
+            if let Err(refusal) = keep.apply(gateway, account, Retention::read(account, &topic)?) {
+                result = result.and(Err(refusal.code.because(format!("'{topic}': {refusal}"))));
+                continue;
+            }
+        }
+        account.created.replace(&topic, &created)?;
+    }
+    result
+}
+
+/// The age for which clients want each created topic to be kept, if its settings name one.
+pub fn read_wanted_ages(cluster: &Cluster) -> Result<BTreeMap<String, u64>, Error> {
+    let mut ages = BTreeMap::new();
+    for (topic, created) in CreatedTopics::new(cluster).list()? {
+        ages.extend(settings::rule_age_ns(&topic, &created?.settings).map(|age_ns| (topic, age_ns)));
+    }
+    Ok(ages)
 }
 
 /// Stops the rule that CreateTopics has made for a topic that is deleted now. `check_age` fails if the request may be outdated.

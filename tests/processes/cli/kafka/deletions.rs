@@ -6,7 +6,7 @@ use tercet::protocol::archive::ArchiveChange;
 use super::raw::{batch, request, stamped};
 use super::{Gateway, bodies};
 use crate::cli::archive::{client, keep_briefly, tercet};
-use crate::cluster::{TestCluster, run_with, unused_address};
+use crate::cluster::{TestCluster, run_with};
 
 #[test]
 fn deleted_topic_is_empty_at_all_gateways() {
@@ -78,16 +78,18 @@ fn deletion_stops_only_its_own_rule() {
 }
 
 #[test]
-fn deletion_warns_of_what_stays() {
+fn topic_with_timers_or_rows_is_not_deleted() {
     let cluster = TestCluster::start(1);
     let gateway = Gateway::start_with_all_options(&cluster);
     cluster.publish("old\n");
     run_with(&["publish", "--servers", &cluster.servers(), "--topic", "t", "--after", "1h"], b"later\n")
         .expect_code(0);
-    assert_eq!(gateway.connect().delete("t"), Ok(()));
-    gateway.wait_log("the deleted topic 't' still has delayed events");
-    assert_eq!(gateway.connect().create("t", "compact", false), Ok(()));
-    gateway.wait_log("the rule for 't' also keeps its deleted records");
+    tercet(&cluster, "table put prices tea 3").expect_code(0);
+    let mut admin = gateway.connect();
+    assert_eq!(["t", "prices"].map(|topic| admin.delete(topic)), [Err(44); 2]);
+    assert_eq!(admin.read("t", 1, 1), [(1, "old".to_owned())]);
+    tercet(&cluster, "table delete prices tea").expect_code(0);
+    assert_eq!(admin.delete("prices"), Ok(()));
 }
 
 #[test]
@@ -112,18 +114,13 @@ fn waiting_fetch_returns_no_deleted_record() {
 }
 
 #[test]
-fn other_gateways_refuse_or_warn() {
+fn no_gateway_writes_to_a_deleted_topic() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     let deleting = Gateway::start_with_all_options(&cluster);
-    let strict = Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--strict-topics"]);
-    let plain = Gateway::start(&cluster);
+    let others = [Gateway::start(&cluster), Gateway::start_without_strict_topics(&cluster)];
     tercet(&cluster, "topic keep t* --for 1h").expect_code(0);
     cluster.publish("old\n");
     cluster.wait_deleted(1);
     assert_eq!(deleting.connect().delete("t"), Ok(()));
-    assert_eq!(strict.connect().produce("t", &batch(&["new"])), Err(3));
-    assert!(plain.connect().produce("t", &batch(&["new"])).is_ok());
-    plain.wait_log("clients have written 1 deleted topic without settings");
-    assert_eq!(deleting.connect().alter("t", 0, ["retention.ms", "-1"]), Ok(()));
-    deleting.wait_log("also keeps its deleted records");
+    assert_eq!(others.each_ref().map(|other| other.connect().produce("t", &batch(&["new"]))), [Err(3); 2]);
 }

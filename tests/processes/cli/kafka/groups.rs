@@ -14,7 +14,7 @@ fn consumer(cluster: &TestCluster, name: &str) -> Value {
 }
 
 /// The number of topics of each member, if the group is stable.
-fn assigned(gateway: &Gateway, group: &str) -> Option<Vec<i32>> {
+pub(super) fn assigned(gateway: &Gateway, group: &str) -> Option<Vec<i32>> {
     let mut client = gateway.connect();
     client
         .send(&super::raw::request(tercet::kafka::wire::Api::DescribeGroups, 0, |w| w.i32(1).string(group)));
@@ -37,6 +37,7 @@ fn members_share_topics_and_take_over() {
     let mut gateways = Gateway::start_two(&cluster);
     let group = gateways[0].own_name();
     let mut client = gateways[0].connect();
+    assert_eq!(["a", "b"].map(|topic| client.create_divided(topic, 1)), [Ok(()); 2]);
     let options = format!("-G {group} {QUICK} -X partition.assignment.strategy=roundrobin");
     let [killed, survivor] = [0, 1].map(|place| gateways[place].spawn_kcat(&format!("{options} a b")));
     wait_for("a topic for each member", || (assigned(&gateways[0], &group)? == [1, 1]).then_some(()));

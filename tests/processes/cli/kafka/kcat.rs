@@ -43,7 +43,7 @@ fn records_come_back_with_each_codec() {
 #[test]
 fn readers_pass_gaps_and_reach_the_end() {
     let cluster = TestCluster::start(1);
-    let gateway = Gateway::start(&cluster);
+    let gateway = Gateway::start_without_strict_topics(&cluster);
     assert_eq!(gateway.kcat("-C -t a -e", ""), "");
     for (topic, lines) in [("a", "1\n2\n"), ("b", "3\n"), ("a", "4\n"), ("b", "5\n6\n")] {
         gateway.connect().produce(topic, &batch(&lines.lines().collect::<Vec<_>>())).expect("an offset");

@@ -200,7 +200,7 @@ def refused(future):
 def tools():
     """The administration of confluent-kafka."""
     from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
-    from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+    from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, NewTopic
 
     admin, started = AdminClient({"bootstrap.servers": GATEWAYS}), int(time.time() * 1000)
     publish(client.producer(), "other", [(None, b"0", [], 1)])
@@ -210,6 +210,8 @@ def tools():
     assert [created[name].result(LIMIT) for name in ["new", "state"]] == [None, None]
     assert refused(created["orders"]) == 36
     assert sorted(admin.list_topics(timeout=LIMIT).topics) == ["new", "orders", "other", "state"]
+    admin.create_partitions([NewPartitions("new", 5)])["new"].result(LIMIT)
+    assert len(admin.list_topics("new", LIMIT).topics["new"].partitions) == 5
     [configs] = admin.describe_configs([ConfigResource("topic", "orders")]).values()
     assert configs.result(LIMIT)["cleanup.policy"].value == "delete"
 

@@ -84,7 +84,33 @@ fn more_topics_than_publishers_and_subscribers() {
 }
 
 mod deep {
-    use super::{Gateway, TestCluster, fetch_request};
+    use std::io::Write;
+
+    use rustix::process::Signal;
+
+    use super::super::raw::changed;
+    use super::{Gateway, TestCluster, batch, fetch_request, produce_request};
+    use crate::cluster::signal_pid;
+
+    #[test]
+    fn compressed_batches_count_with_their_expanded_size() {
+        let cluster = TestCluster::start(1);
+        let gateway = Gateway::start(&cluster);
+        let plain = batch(&vec![[0; 10_000]; 100]);
+        let mut gzip = flate2::write::GzEncoder::new(plain[..61].to_vec(), flate2::Compression::fast());
+        gzip.write_all(&plain[61..]).expect("memory");
+        let request = produce_request(-1, "t", &changed(gzip.finish().expect("memory"), 22, &[1]));
+        let mut clients = Vec::from_iter((0..100).map(|_| gateway.connect()));
+        assert!(clients.iter_mut().all(|client| client.produce("t", &batch(&["first"])).is_ok()));
+        signal_pid(cluster.nodes[0].pid(), Signal::STOP);
+        clients.iter_mut().for_each(|client| client.send(&request.repeat(4)));
+        // The time is the condition under test.
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        signal_pid(cluster.nodes[0].pid(), Signal::CONT);
+        assert!(clients.iter_mut().all(|client| (0..4).all(|_| client.produced().is_ok())));
+        println!("peak: {} MiB", gateway.peak_mib());
+        assert!(gateway.peak_mib() < 256, "{} MiB", gateway.peak_mib());
+    }
 
     #[test]
     fn readers_that_take_nothing_need_little_memory() {

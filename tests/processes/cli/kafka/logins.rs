@@ -225,17 +225,21 @@ fn missing_permissions_get_final_answers() {
     let dir = tempfile::tempdir().expect("a directory");
     let (cluster, logins) = start_cluster(dir.path());
     use_certificate(None);
-    let mut gateway =
-        Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--logins", &logins]);
-    let mut billing = log_in(&gateway, "billing", "secret");
+    let options = ["--allow-publish", "--logins", &logins, "--strict-topics=false"];
+    let strict = Gateway::start_at(&cluster, &unused_address(), &options[..3]);
     let topic = "invoices.counts-changelog";
-    assert_eq!(billing.look_up(topic), Err(3));
-    assert_eq!(billing.create(topic, "compact", false), Ok(()));
+    assert_eq!(log_in(&strict, "billing", "secret").look_up(topic), Err(29), "it could have partitions");
+    strict.wait_log("'billing' may not read the table 'kafka/topics'");
+
+    let mut gateway = Gateway::start_at(&cluster, &unused_address(), &options);
+    let mut billing = log_in(&gateway, "billing", "secret");
+    assert_eq!((billing.look_up(topic), billing.create(topic, "compact", false)), (Err(3), Err(29)));
+    assert_eq!(billing.produce(topic, &batch(&["state"])), Ok(1));
     assert_eq!(billing.look_up(topic), Ok(()));
     assert_eq!(billing.list_topics(), [topic]);
     gateway.wait_log("may not read the table 'kafka/deleted-topics'");
     for _ in 0..2 {
-        assert_eq!(log_in(&gateway, "shipper", "other").produce("logs", &stamped(0, &["once"])), Ok(1));
+        assert_eq!(log_in(&gateway, "shipper", "other").produce("logs", &stamped(0, &["once"])), Ok(2));
         gateway.restart();
     }
 }
@@ -286,14 +290,10 @@ fn weak_certificate_of_the_gateway_ends_no_check() {
     }
     assert_eq!(of_admin.connect().delete("invoices.a"), Ok(()));
     assert_eq!(billing.produce("invoices.a", &batch(&["late"])), Err(3));
-    gateway.wait_log("want to keep, in 1 topic: invoices.sums-changelog");
 
     let mut shipper = log_in(&gateway, "shipper", "other");
-    assert_eq!(shipper.create("logs", "delete", false), Ok(()));
-    assert_eq!(shipper.list_topics(), ["logs"]);
-    for warning in ["can create it twice", "can't check whether a rule keeps", "may read no events"] {
-        gateway.wait_log(warning);
-    }
+    assert_eq!(shipper.create("logs", "delete", false), Err(29));
+    gateway.wait_log("cannot create the topic 'logs'");
 }
 
 #[test]

@@ -7,8 +7,10 @@ mod kcat;
 mod libraries;
 mod limits;
 mod logins;
+mod partitions;
 mod producers;
 mod raw;
+mod settings;
 mod topics;
 
 use std::fs::{self, File};
@@ -24,7 +26,7 @@ use crate::cluster::{
     CommandOutput, Running, TestCluster, run, spawn_program, tercet, unused_address, wait_for,
 };
 
-const ALL_OPTIONS: [&str; 4] = ["--allow-publish", "--allow-keep", "--allow-delete", "--strict-topics"];
+const ALL_OPTIONS: [&str; 3] = ["--allow-publish", "--allow-keep", "--allow-delete"];
 
 struct Gateway {
     address: String,
@@ -45,6 +47,10 @@ impl Drop for Gateway {
 impl Gateway {
     fn start(cluster: &TestCluster) -> Self {
         Self::start_at(cluster, &unused_address(), &["--allow-publish"])
+    }
+
+    fn start_without_strict_topics(cluster: &TestCluster) -> Self {
+        Self::start_at(cluster, &unused_address(), &["--allow-publish", "--strict-topics=false"])
     }
 
     fn start_with_all_options(cluster: &TestCluster) -> Self {
@@ -104,7 +110,8 @@ impl Gateway {
 
     /// The port of the gateway for each of the topics `t0` to `t31`.
     fn leaders(&self) -> Vec<u16> {
-        self.connect().leaders(&(0..32).map(|number| format!("t{number}")).collect::<Vec<_>>())
+        let mut client = self.connect();
+        (0..32).map(|number| client.find_gateway(&format!("t{number}"))).collect()
     }
 
     /// A topic or group that this gateway serves, as long as the same ones run.

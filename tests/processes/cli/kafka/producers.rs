@@ -221,3 +221,19 @@ fn fenced_batch_is_not_remembered_as_stored() {
     assert!(fenced.is_closed());
     assert_eq!(first.connect().produce("t", &other), Err(45));
 }
+
+#[test]
+fn large_batches_get_true_offsets_beside_another_producer() {
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start(&cluster);
+    let mut producer = gateway.connect();
+    let mut other = gateway.connect();
+    let values = Vec::from_iter((0..3000).map(|number| format!("{number:0300}")));
+    let send = |sequence| {
+        producer.send(&produce_request(-1, "t", &stamped(sequence, &values)));
+        other.send(&produce_request(0, "other", &batch(&["between"])).repeat(300));
+        producer.produced().expect("an offset") as u64
+    };
+    let reported = [0, 3000, 6000, 9000].map(send).into_iter().flat_map(|first| first..first + 3000);
+    assert!(reported.eq(super::offsets(&cluster, "t")));
+}

@@ -1,4 +1,4 @@
-//! A client without checks or retries. Errors are Kafka's codes.
+//! A client without checks or retries. Errors are Kafka's codes. `orders:2` means partition 2 of `orders`, and `orders` partition 0.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -44,9 +44,22 @@ pub fn request(api: Api, version: i16, body: impl FnOnce(&mut Writer) -> &mut Wr
     w.finish().concat()
 }
 
+/// Writes a topic up to the number of its only partition.
+fn write_partition<'a>(w: &'a mut Writer, name: &str) -> &'a mut Writer {
+    let (topic, index) = name.split_once(':').unwrap_or((name, "0"));
+    w.string(topic).i32(1).i32(index.parse().expect("a number"))
+}
+
 pub fn produce_request(acks: i16, topic: &str, batch: &[u8]) -> Vec<u8> {
     request(Api::Produce, 3, |w| {
-        w.nullable_string(None).i16(acks).i32(0).i32(1).string(topic).i32(1).i32(0).bytes(batch)
+        write_partition(w.nullable_string(None).i16(acks).i32(0).i32(1), topic).bytes(batch)
+    })
+}
+
+/// It may wait for a minute.
+pub fn create_request(topic: &str, partitions: i32) -> Vec<u8> {
+    request(Api::CreateTopics, 2, |w| {
+        w.i32(1).string(topic).i32(partitions).i16(3).i32(0).i32(0).i32(60_000).i8(0)
     })
 }
 
@@ -54,7 +67,7 @@ pub fn fetch_request(topics: &[(impl AsRef<str>, u64)]) -> Vec<u8> {
     request(Api::Fetch, 4, |w| {
         w.i32(-1).i32(100).i32(1).i32(i32::MAX).i8(0);
         w.array(topics, |w, (topic, offset)| {
-            w.string(topic.as_ref()).i32(1).i32(0).i64(*offset as i64).i32(i32::MAX)
+            write_partition(w, topic.as_ref()).i64(*offset as i64).i32(i32::MAX)
         })
     })
 }
@@ -64,7 +77,8 @@ pub type Fetched = Result<(Vec<(u64, String)>, u64), i16>;
 /// Its generation and id.
 pub type Member = (i32, String);
 
-pub type Topic = (String, Result<u16, i16>);
+/// Its name, and each partition's error code.
+pub type Topic = (String, Result<Vec<i16>, i16>);
 
 pub struct Client(pub TcpStream);
 
@@ -144,7 +158,7 @@ impl Client {
         self.ask(&request(Api::SaslAuthenticate, 0, |w| w.bytes(format!("\0{name}\0{password}").as_bytes())))
     }
 
-    /// The ports of all gateways, and for each topic its name and the port of its gateway. `None` asks for all topics.
+    /// The ports of all gateways, and the topics. `None` asks for all topics.
     pub fn metadata(&mut self, topics: Option<&[String]>, creates: bool) -> (Vec<u16>, Vec<Topic>) {
         self.send(&request(Api::Metadata, 4, |w| {
             match topics {
@@ -156,21 +170,23 @@ impl Client {
         self.receive(|r| {
             let _ = r.i32()?;
             let brokers = r.array(|r| Ok((r.i32()?, r.string()?, r.i32()? as u16, r.string()?)))?;
-            let port_of = |id| brokers.iter().find(|broker| broker.0 == id).expect("a listed gateway").2;
             let _cluster = (r.string()?, r.i32()?);
             let topics = r.array(|r| {
                 let code = r.i16()?;
                 let name = r.string()?;
                 let _ = r.i8()?;
-                let leaders = r.array(|r| Ok(port_of((r.take(6)?, r.i32()?, r.take(16)?).1)))?;
-                Ok((name.to_owned(), result(code, ()).map(|()| leaders[0])))
+                let codes =
+                    r.array(|r| Ok((r.i16()?, r.take(8)?, r.array(Reader::i32)?, r.array(Reader::i32)?).0))?;
+                Ok((name.to_owned(), result(code, codes)))
             })?;
             Ok((brokers.iter().map(|broker| broker.2).collect(), topics))
         })
     }
 
-    pub fn leaders(&mut self, topics: &[String]) -> Vec<u16> {
-        self.metadata(Some(topics), false).1.into_iter().map(|(_, port)| port.expect("a leader")).collect()
+    /// The port of the gateway for the group, and for the topic, with this name.
+    pub fn find_gateway(&mut self, name: &str) -> u16 {
+        self.send(&request(Api::FindCoordinator, 0, |w| w.string(name)));
+        self.receive(|r| Ok((r.take(6)?, r.string()?, r.i32()?).2 as u16))
     }
 
     pub fn produce(&mut self, topic: &str, batch: &[u8]) -> Result<i64, i16> {
@@ -189,16 +205,15 @@ impl Client {
 
     pub fn fetched(&mut self) -> Vec<Fetched> {
         self.receive(|r| {
-            r.i32()?;
-            r.array(|r| {
-                let _ = r.string()?;
-                let _ = r.take(8)?;
+            let read_partition = |r: &mut Reader<'_>| {
+                let _ = r.i32()?;
                 let code = r.i16()?;
                 let end = r.i64()?;
                 let _ = r.take(12)?;
-                let batch = r.bytes()?;
-                Ok(result(code, (read_batches(batch)?, end as u64)))
-            })
+                Ok(result(code, (read_batches(r.bytes()?)?, end as u64)))
+            };
+            r.i32()?;
+            Ok(r.array(|r| r.string().and_then(|_| r.array(read_partition)))?.concat())
         })
     }
 
@@ -218,9 +233,7 @@ impl Client {
     }
 
     pub fn list_offset(&mut self, topic: &str, time_ms: i64) -> Result<i64, i16> {
-        self.send(&request(Api::ListOffsets, 1, |w| {
-            w.i32(-1).i32(1).string(topic).i32(1).i32(0).i64(time_ms)
-        }));
+        self.send(&request(Api::ListOffsets, 1, |w| write_partition(w.i32(-1).i32(1), topic).i64(time_ms)));
         self.receive(|r| first_partition(r).and_then(|()| Ok(result(r.i16()?, (r.i64()?, r.i64()?).1))))
     }
 
@@ -228,22 +241,33 @@ impl Client {
         self.create_with(topic, ["cleanup.policy", policy], only_validates)
     }
 
-    pub fn create_with(
-        &mut self,
-        topic: &str,
-        [name, value]: [&str; 2],
-        only_validates: bool,
-    ) -> Result<(), i16> {
+    pub fn create_with(&mut self, topic: &str, setting: [&str; 2], only_validates: bool) -> Result<(), i16> {
         self.send(&request(Api::CreateTopics, 2, |w| {
-            w.i32(1).string(topic).i32(1).i16(1).i32(0).i32(1).string(name).string(value);
+            w.i32(1).string(topic).i32(1).i16(1).i32(0).i32(1).string(setting[0]).string(setting[1]);
             w.i32(0).i8(only_validates.into())
         }));
+        self.changed()
+    }
+
+    pub fn create_divided(&mut self, topic: &str, partitions: i32) -> Result<(), i16> {
+        self.send(&create_request(topic, partitions));
+        self.changed()
+    }
+
+    pub fn raise(&mut self, topic: &str, partitions: i32) -> Result<(), i16> {
+        self.send(&request(Api::CreatePartitions, 0, |w| {
+            w.i32(1).string(topic).i32(partitions).i32(-1).i32(0).i8(0)
+        }));
+        self.changed()
+    }
+
+    pub fn changed(&mut self) -> Result<(), i16> {
         self.receive(|r| Ok(result((r.take(8)?, r.string()?, r.i16()?).2, ())))
     }
 
     pub fn delete(&mut self, topic: &str) -> Result<(), i16> {
         self.send(&request(Api::DeleteTopics, 1, |w| w.i32(1).string(topic).i32(0)));
-        self.receive(|r| Ok(result((r.take(8)?, r.string()?, r.i16()?).2, ())))
+        self.changed()
     }
 
     /// `operation` is Kafka's number.
@@ -255,8 +279,12 @@ impl Client {
     }
 
     /// Asks for metadata, and forbids creation.
+    pub fn partitions(&mut self, topic: &str) -> Result<Vec<i16>, i16> {
+        self.metadata(Some(&[topic.to_owned()]), false).1.remove(0).1
+    }
+
     pub fn look_up(&mut self, topic: &str) -> Result<(), i16> {
-        self.metadata(Some(&[topic.to_owned()]), false).1[0].1.map(drop)
+        result(self.partitions(topic)?[0], ())
     }
 
     pub fn list_topics(&mut self) -> Vec<String> {
@@ -296,13 +324,13 @@ impl Client {
     ) -> Result<(), i16> {
         self.send(&request(Api::OffsetCommit, 2, |w| {
             w.string(group).i32(*generation).string(id).i64(-1);
-            w.i32(1).string(topic).i32(1).i32(0).i64(offset).string("")
+            write_partition(w.i32(1), topic).i64(offset).string("")
         }));
         self.receive(|r| first_partition(r).and_then(|()| Ok(result(r.i16()?, ()))))
     }
 
     pub fn committed(&mut self, group: &str, topic: &str) -> Result<i64, i16> {
-        self.send(&request(Api::OffsetFetch, 1, |w| w.string(group).i32(1).string(topic).i32(1).i32(0)));
+        self.send(&request(Api::OffsetFetch, 1, |w| write_partition(w.string(group).i32(1), topic)));
         self.receive(|r| {
             first_partition(r)?;
             let offset = r.i64()?;

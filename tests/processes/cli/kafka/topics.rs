@@ -3,14 +3,9 @@
 use tercet::kafka::wire::Api;
 
 use super::Gateway;
-use super::raw::{Client, batch, request};
+use super::raw::{Client, batch, create_request, request};
 use crate::cli::archive::{archive_orders, damage, give_up, keep_briefly, tercet};
-use crate::cluster::{TestCluster, run, unused_address, wait_for};
-
-const SET: i8 = 0;
-const DELETE: i8 = 1;
-const APPEND: i8 = 2;
-const SUBTRACT: i8 = 3;
+use crate::cluster::{TestCluster, run, wait_for};
 
 #[test]
 fn created_topics_exist_at_all_gateways() {
@@ -24,7 +19,7 @@ fn created_topics_exist_at_all_gateways() {
         [Ok(()), Err(36)]
     );
     one.metadata(Some(&["automatic", "changelog__state"].map(str::to_owned)), true);
-    assert!(one.metadata(Some(&["named".to_owned()]), false).1[0].1.is_ok());
+    assert_eq!(one.look_up("named"), Err(3));
     assert_eq!(other.list_topics(), ["automatic", "state"]);
     assert_eq!(
         ["cleanup.policy", "retention.ms"].map(|name| other.setting("state", name)),
@@ -35,41 +30,14 @@ fn created_topics_exist_at_all_gateways() {
 #[test]
 fn changelog_is_unknown_and_refused_with_retention() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(8 << 20));
-    let gateway = Gateway::start(&cluster);
+    let gateway = Gateway::start_without_strict_topics(&cluster);
     let mut client = gateway.connect();
     let topic = ["app-counts-changelog".to_owned()];
     assert_eq!(client.metadata(Some(&topic), false).1[0].1, Err(3));
-    assert_eq!(client.create(&topic[0], "compact", false), Err(40));
+    assert_eq!(client.create(&topic[0], "compact", false), Err(44));
     assert_eq!(client.setting("t", "retention.bytes"), (8 << 20).to_string());
     assert_eq!(client.produce(&topic[0], &batch(&["a"])), Ok(1));
     assert!(client.metadata(Some(&topic), false).1[0].1.is_ok());
-}
-
-#[test]
-fn compacted_topic_is_kept_for_ever() {
-    let cluster = TestCluster::start_with(1, keep_briefly);
-    let start = || Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--allow-keep"]);
-    let gateway = start();
-    let topic = "app-changelog";
-    let mut client = gateway.connect();
-    assert_eq!(
-        [topic, "app-repartition"].map(|name| client.create(name, "compact", false)),
-        [Ok(()), Err(40)]
-    );
-    let offset = client.produce(topic, &batch(&["a"])).expect("a record");
-    assert_eq!(client.create("mistyped", "Compact", false), Err(40));
-    cluster.publish("later\n");
-    cluster.wait_deleted(offset as u64 + 1);
-    let later = start();
-    for mut client in [client, later.connect()] {
-        assert!(client.list_offset(topic, -2).is_ok_and(|earliest| earliest <= offset));
-        assert_eq!(
-            (client.list_offset(topic, 1), client.list_offset(topic, -1)),
-            (Ok(offset), Ok(offset + 1))
-        );
-        assert_eq!(client.read(topic, offset as u64, 1), [(offset as u64, "a".to_owned())]);
-        assert_eq!(client.setting(topic, "retention.ms"), "-1");
-    }
 }
 
 #[test]
@@ -115,7 +83,7 @@ fn time_after_a_loss_is_logged() {
 }
 
 #[test]
-fn topic_exists_although_the_tables_are_full() {
+fn creation_fails_while_the_tables_are_full() {
     let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 1 << 20);
     let nodes = tercet::Cluster::new(&cluster.servers())
         .expect("addresses")
@@ -128,10 +96,9 @@ fn topic_exists_although_the_tables_are_full() {
     });
     let gateway = Gateway::start(&cluster);
     let mut client = gateway.connect();
-    let topic = ["app-changelog".to_owned()];
-    assert_eq!(client.create(&topic[0], "compact", false), Ok(()));
-    assert!(client.metadata(Some(&topic), false).1[0].1.is_ok());
-    gateway.wait_log("cannot use the table 'kafka/topics'");
+    assert_eq!((client.create("new", "delete", false), client.look_up("new")), (Err(44), Err(3)));
+    gateway.kcat("-P -t automatic", "record\n");
+    assert_eq!(client.list_topics(), ["automatic", "filler"]);
 }
 
 /// The batches of a fetch from offset 1.
@@ -173,13 +140,11 @@ fn strict_topic_is_unknown_until_created() {
     let mut client = gateway.connect();
     let names = ["t", "created", "automatic"];
     assert_eq!(names.map(|name| client.look_up(name)), [Ok(()), Err(3), Err(3)]);
-    assert_eq!(client.alter("created", SET, ["retention.ms", "-1"]), Err(3));
+    assert_eq!(client.alter("created", 0, ["retention.ms", "-1"]), Err(3));
     assert_eq!(client.create("created", "compact", false), Ok(()));
     client.metadata(Some(&["automatic".to_owned()]), true);
     assert_eq!(names.map(|name| client.look_up(name)), [Ok(()); 3]);
     assert_eq!(client.metadata(Some(&["app-changelog".to_owned()]), true).1[0].1, Err(3));
-    Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--allow-keep"])
-        .wait_log("add --strict-topics");
 }
 
 #[test]
@@ -188,13 +153,18 @@ fn outage_gives_errors_to_retry() {
     let gateway = Gateway::start(&cluster);
     let mut client = gateway.connect();
     assert_eq!(client.fetch("t", 1), Ok((vec![], 1)));
+    assert_eq!((client.create_divided("known", 2), client.look_up("known")), (Ok(()), Ok(())));
     cluster.nodes[0].kill();
+    let mut creator = gateway.connect();
+    creator.send(&create_request("new", 1));
     let mut lister = gateway.connect();
     lister.send(&request(Api::Metadata, 1, |w| w.i32(-1)));
     assert_eq!(client.look_up("app-changelog"), Err(5));
     assert_eq!(client.fetch("t", 1), Err(6), "it can't know the end");
+    assert_eq!(client.partitions("known"), Ok(vec![5, 5]));
     assert!(lister.is_closed());
     cluster.nodes[0].start();
+    assert_eq!(creator.changed(), Ok(()));
     let first_answer =
         wait_for("an answer", || Some(client.look_up("app-changelog")).filter(|it| *it != Err(5)));
     assert_eq!(first_answer, Err(3));
@@ -229,53 +199,6 @@ fn gap_hides_no_other_archived_topic() {
     tercet(&cluster, "topic keep --accept-loss").expect_code(0);
     wait_for("a final answer", || (client.look_up("orders.new") == Err(3)).then_some(()));
     check_whole_topic();
-}
-
-#[test]
-fn settings_show_what_applies() {
-    let hour_ns = Some(3600 * tercet::base::clock::NS_PER_S);
-    for (age_ns, bytes, shown) in
-        [(None, None, "-1"), (hour_ns, None, "3600000"), (hour_ns, Some(8 << 20), "1000")]
-    {
-        let cluster = TestCluster::start_with(1, |settings| {
-            settings.log.retention_age_ns = age_ns;
-            settings.log.retention_bytes = bytes;
-        });
-        let gateway = Gateway::start_with_all_options(&cluster);
-        let mut client = gateway.connect();
-        assert_eq!(client.create_with("short", ["retention.ms", "1000"], false), Ok(()));
-        gateway.wait_log("can keep the topic 'short' for longer");
-        assert_eq!(
-            ["retention.ms", "retention.bytes"].map(|name| client.setting("short", name)),
-            [shown, "-1"]
-        );
-    }
-}
-
-#[test]
-fn client_lengthens_but_never_shortens() {
-    let cluster = TestCluster::start_with(1, keep_briefly);
-    let gateway = Gateway::start_with_all_options(&cluster);
-    let mut client = gateway.connect();
-    assert_eq!(client.create_with("t", ["retention.ms", "60000"], false), Ok(()));
-    assert_eq!(Gateway::start(&cluster).connect().alter("t", SET, ["retention.ms", "-1"]), Err(44));
-    for (operation, setting, result, shown) in [
-        (SET, ["retention.ms", "90000"], Ok(()), ["delete", "90000"]),
-        (SET, ["retention.ms", "60000"], Err(44), ["delete", "90000"]),
-        (DELETE, ["retention.ms", ""], Err(44), ["delete", "90000"]),
-        (SET, ["retention.ms", "1d"], Err(40), ["delete", "90000"]),
-        (SET, ["segment.ms", "1"], Err(40), ["delete", "90000"]),
-        (APPEND, ["cleanup.policy", "compact"], Ok(()), ["delete,compact", "90000"]),
-        (SUBTRACT, ["cleanup.policy", "delete"], Ok(()), ["compact", "-1"]),
-        (SET, ["cleanup.policy", "delete"], Err(44), ["compact", "-1"]),
-    ] {
-        assert_eq!(client.alter("t", operation, setting), result, "{setting:?}");
-        assert_eq!(["cleanup.policy", "retention.ms"].map(|name| client.setting("t", name)), shown);
-    }
-    tercet(&cluster, "topic keep t --stop --yes").expect_code(0);
-    assert!(client.produce("uncreated-changelog", &batch(&["state"])).is_ok());
-    assert_eq!(client.setting("t", "cleanup.policy"), "delete");
-    gateway.wait_log("that clients want to keep, in 2 topics: t, uncreated-changelog;");
 }
 
 #[test]
@@ -316,59 +239,15 @@ fn erased_topic_does_not_exist() {
 }
 
 #[test]
-fn longest_retention_of_the_voters_is_shown() {
-    let mut cluster = TestCluster::start_with(1, keep_briefly);
-    cluster.add_node_with(|settings| settings.log.retention_age_ns = None);
-    let gateway = Gateway::start(&cluster);
-    let mut client = gateway.connect();
-    wait_for("the other node's setting", || (client.setting("t", "retention.ms") == "-1").then_some(()));
-    assert_eq!(client.create("t", "compact", false), Err(40), "that can't be promised");
-}
-
-#[test]
-fn unmet_settings_get_warnings() {
-    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(8 << 20));
-    let gateway = Gateway::start_with_all_options(&cluster);
-    let mut client = gateway.connect();
-    assert_eq!(client.create_with("t", ["retention.bytes", "8388608"], false), Ok(()));
-    assert_eq!(client.alter("t", SET, ["retention.ms", "-1"]), Ok(()));
-    gateway.wait_log("have no effect: retention.bytes");
-    client.send(&request(Api::CreateTopics, 2, |w| {
-        w.i32(1).string("wide").i32(-1).i16(-1);
-        w.array([0, 1], |w, partition| w.i32(partition).array([1, 2, 3], |w, broker| w.i32(broker)));
-        w.i32(0).i32(0).i8(0)
-    }));
-    gateway.wait_log("'wide' has one partition");
-    gateway.wait_log("one replica on each node, although a client wants 3");
-}
-
-#[test]
-fn stop_of_a_rule_names_the_topics_that_rely_on_it() {
+fn latest_offset_does_not_fall_after_an_erasure() {
     let cluster = TestCluster::start_with(1, keep_briefly);
-    tercet(&cluster, "topic keep * --forever").expect_code(0);
-    tercet(&cluster, "topic keep safe --forever").expect_code(0);
-    let gateway = Gateway::start_with_all_options(&cluster);
-    let mut client = gateway.connect();
-    for topic in ["safe", "t"] {
-        assert_eq!(client.create(topic, "compact", false), Ok(()));
-    }
-    for (change, code, topic) in
-        [("* --stop", 2, "t"), ("* --stop --yes", 0, "t"), ("safe --for 1d --yes", 0, "safe")]
-    {
-        let changed = tercet(&cluster, &format!("topic keep {change}")).expect_code(code);
-        let warning = format!("no rule keeps '{topic}' for as long as Kafka clients");
-        assert!(changed.stderr.contains(&warning), "{changed:?}");
-    }
-}
-
-#[test]
-fn change_brings_no_stopped_rule_back() {
-    let cluster = TestCluster::start_with(1, keep_briefly);
-    let gateway = Gateway::start_with_all_options(&cluster);
-    let mut client = gateway.connect();
-    assert_eq!(client.create("t", "compact", false), Ok(()));
-    tercet(&cluster, "topic keep t --stop --yes").expect_code(0);
-    assert_eq!(client.alter("t", SET, ["retention.ms", "3600000"]), Ok(()));
-    assert_eq!(client.setting("t", "retention.ms"), "3600000");
-    gateway.wait_log("no longer apply");
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    let orders = archive_orders(&cluster, &["ada", "bob"]);
+    let mut gateway = Gateway::start(&cluster);
+    let latest = gateway.connect().list_offset("orders.new", -1);
+    assert_eq!(latest, Ok(orders[1].0 as i64 + 1));
+    tercet(&cluster, "topic erase orders.new --key bob --yes").expect_code(0);
+    gateway.restart();
+    assert!(gateway.connect().list_offset("orders.new", -1).unwrap() >= latest.unwrap());
+    assert_eq!(gateway.kcat("-C -t orders.new -e", "").lines().count(), 1);
 }

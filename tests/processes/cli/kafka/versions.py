@@ -17,8 +17,11 @@ REFUSALS = {
     "SaslHandshake": 33,
     "SaslAuthenticate": 34,
     "DeleteTopics": 73,
-    "AlterConfigs": 44,
-    "IncrementalAlterConfigs": 44,
+    # These name the setting 't', and the present count.
+    "CreateTopics": 40,
+    "AlterConfigs": 40,
+    "IncrementalAlterConfigs": 40,
+    "CreatePartitions": 37,
 }
 host, port = sys.argv[1].rsplit(":", 1)
 files = Path(kafka.__file__).parent.glob("protocol/schemas/resources/*.json")

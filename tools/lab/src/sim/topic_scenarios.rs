@@ -33,6 +33,18 @@ pub(super) const TOPIC_SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "kafka-partitions",
+        about: "a topic has a busy and a quiet partition, while gateways crash and retention deletes its events",
+        features: &[Feature::Kafka],
+        adjust: keep_all_lists,
+        script: Some(|cluster| {
+            cluster.history.borrow_mut().kafka.has_partitions = true;
+            cluster.run_for(20 * NS_PER_S)
+        }),
+        reaches: &["kafka_gap_passed", "trim"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "copied-lists",
         about: "a node loses its disk after retention has deleted events with many topic lists",
         adjust: |plan| {

@@ -39,10 +39,10 @@ fn seal(mut batch: Vec<u8>) -> Vec<u8> {
 
 pub fn batch(bytes: &[u8]) {
     for bytes in [bytes, &seal(bytes.to_vec())] {
-        let decode = || Batch::decode(bytes).and_then(|batch| batch.records(EXPANDED_BYTES_MAX));
+        let decode = || Batch::decode(bytes).and_then(|batch| batch.records(0, EXPANDED_BYTES_MAX));
         let Ok(records) = with_memory_limit("a batch of Kafka", BATCH_MEMORY_MAX, decode) else { continue };
         let encoded = encode(records.iter().map(Result::unwrap));
-        let again = Batch::decode(&encoded).unwrap().records(0).unwrap();
+        let again = Batch::decode(&encoded).unwrap().records(0, 0).unwrap();
         assert!(again.iter().eq(records.iter()), "accepted records come back unchanged");
     }
 }

@@ -5,17 +5,21 @@ use std::ops::Range;
 
 use crate::sim::report::Violation;
 use tercet::entry::Entry;
+use tercet::kafka::wire::find_partition;
 
-pub const IDEMPOTENT_TOPIC: &str = "kafka.busy";
-pub const KAFKA_TOPICS: [&str; 2] = [IDEMPOTENT_TOPIC, "kafka.quiet"];
+/// A topic, and the number of its partition.
+pub type KafkaPartition = (&'static str, i32);
+
+/// Its producer is idempotent.
+pub const BUSY_PARTITION: KafkaPartition = ("kafka.busy", 0);
 /// A client creates and deletes this one.
 pub const DELETED_TOPIC: &str = "kafka.state-changelog";
 
-/// What a client has learned about a topic.
+/// What a client has learned about a partition.
 #[derive(Debug)]
 pub enum Seen {
-    /// The records with these values are stored.
-    Acknowledged(Range<u64>),
+    /// The records with these values are stored, from that offset on.
+    Acknowledged(Range<u64>, Option<u64>),
     /// Other records have the sequences of its batch.
     Refused,
     /// These are all offsets of records in that range.
@@ -30,14 +34,21 @@ pub enum Seen {
 
 #[derive(Default)]
 pub struct KafkaHistory {
-    pub seen: Vec<(&'static str, Seen)>,
+    pub seen: Vec<(KafkaPartition, Seen)>,
     /// The nodes know the topics of all deleted events.
     pub has_all_lists: bool,
     /// A client creates and deletes topics.
     pub has_admin: bool,
+    /// The quiet partition belongs to the topic of the busy one.
+    pub has_partitions: bool,
 }
 
 impl KafkaHistory {
+    /// The busy one, and the quiet one.
+    pub const fn partitions(&self) -> [KafkaPartition; 2] {
+        [BUSY_PARTITION, if self.has_partitions { (BUSY_PARTITION.0, 2) } else { ("kafka.quiet", 0) }]
+    }
+
     pub fn count(&self, is_counted: impl Fn(&Seen) -> bool) -> u64 {
         self.seen.iter().filter(|(_, seen)| is_counted(seen)).count() as u64
     }
@@ -45,19 +56,19 @@ impl KafkaHistory {
     /// # Errors
     /// The first invariant that does not hold.
     pub fn check(&self, log: &[Entry]) -> Result<(), Violation> {
-        KAFKA_TOPICS.into_iter().try_for_each(|topic| self.check_topic(topic, log))
+        self.partitions().into_iter().try_for_each(|partition| self.check_partition(partition, log))
     }
 
-    fn check_topic(&self, topic: &str, log: &[Entry]) -> Result<(), Violation> {
+    fn check_partition(&self, partition: KafkaPartition, log: &[Entry]) -> Result<(), Violation> {
         let events = log.iter().filter_map(|entry| entry.events().ok()).flat_map(|events| events.iter());
         let value_of = |body: &[u8]| body.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
         let records: BTreeMap<u64, u64> = events
-            .filter(|(_, event)| event.topic == topic)
+            .filter(|(_, event)| (event.topic, find_partition(event.attributes.iter())) == partition)
             .map(|(at, event)| (at.0, value_of(event.body)))
             .collect();
         let mut pairs = records.iter().zip(records.values().skip(1));
         if let Some(((offset, value), next)) =
-            pairs.find(|((_, value), next)| topic == IDEMPOTENT_TOPIC && value >= next)
+            pairs.find(|((_, value), next)| partition == BUSY_PARTITION && value >= next)
         {
             let what = format!("{next} follows {value}, which has offset {offset}");
             return Err(Violation::new("idempotent records are stored once and in order", what));
@@ -65,10 +76,15 @@ impl KafkaHistory {
         let values: BTreeSet<u64> = records.values().copied().collect();
         let within =
             |range: &Range<u64>| records.range(range.start..range.end.max(range.start)).map(|(at, _)| *at);
-        for (_, seen) in self.seen.iter().filter(|(of, _)| *of == topic) {
+        for (_, seen) in self.seen.iter().filter(|(of, _)| *of == partition) {
             let invariant = match seen {
-                Seen::Acknowledged(all) if !all.clone().all(|it| values.contains(&it)) => {
+                Seen::Acknowledged(all, _) if !all.clone().all(|it| values.contains(&it)) => {
                     "acknowledged records are stored"
+                }
+                Seen::Acknowledged(all, Some(first))
+                    if !(*first..).zip(all.clone()).all(|(at, value)| records.get(&at) == Some(&value)) =>
+                {
+                    "a producer's offsets are true"
                 }
                 Seen::Fetched(range, all) if !within(range).eq(all.iter().copied()) => {
                     "a fetch skips no record"
@@ -82,7 +98,7 @@ impl KafkaHistory {
                 }
                 _ => continue,
             };
-            return Err(Violation::new(invariant, format!("{topic}: {seen:?}")));
+            return Err(Violation::new(invariant, format!("{partition:?}: {seen:?}")));
         }
         Ok(())
     }

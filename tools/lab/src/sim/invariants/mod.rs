@@ -39,7 +39,7 @@ mod votes;
 
 pub use self::archive::{Archives, FilesState, is_erased};
 pub use self::consumers::{READER, READER_TOPICS, check_reader};
-pub use self::kafka::{DELETED_TOPIC, IDEMPOTENT_TOPIC, KAFKA_TOPICS, KafkaHistory, Seen};
+pub use self::kafka::{BUSY_PARTITION, DELETED_TOPIC, KafkaHistory, KafkaPartition, Seen};
 pub use self::tables::{FILLER, History, LIMIT_KEY, Operation, ROWS, Request, SEEN_KEY, STATE};
 pub use self::time::{FAR_NS, TimeHistory};
 use super::report::Violation;

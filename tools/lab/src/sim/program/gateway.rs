@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Upset;
 use super::machine::Machine;
+use crate::sim::invariants::KafkaHistory;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::kafka::gateway::{Gateway, Options, Session};
 use tercet::protocol::archive::ArchiveQuestion;
@@ -126,11 +127,11 @@ impl Drop for Connection<'_> {
 
 /// The two gateways don't know each other, so both serve all groups.
 pub fn run(machine: &Machine, cluster: &Cluster, place: usize) -> Result<(), Error> {
-    let has_admin = machine.record.borrow().history.borrow().kafka.has_admin;
+    let KafkaHistory { has_admin, has_partitions, .. } = machine.record.borrow().history.borrow().kafka;
     let options = Options {
         allows_keep: has_admin,
         allows_delete: has_admin,
-        has_strict_topics: has_admin,
+        has_strict_topics: has_admin || has_partitions,
         listen: "gateway:9092".parse().expect("an address"),
         advertise: None,
         gateways: Vec::new(),
@@ -164,6 +165,7 @@ pub fn run(machine: &Machine, cluster: &Cluster, place: usize) -> Result<(), Err
             socket.is_answered.set(is_read && machine.check().is_ok());
         } else if machine.now_ns() >= tidied_ns + NS_PER_S {
             gateway.maintain();
+            gateway.scan_topics();
             gateway.advance_groups();
             tidied_ns = machine.now_ns();
         } else {

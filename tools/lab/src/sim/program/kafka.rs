@@ -1,4 +1,4 @@
-//! Clients of the gateways for Kafka: a producer and a group for each topic.
+//! Clients of the gateways for Kafka: a producer and a group for a busy partition, and for a quiet one.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -7,24 +7,38 @@ use std::rc::Rc;
 
 use super::gateway::Connection;
 use super::machine::Machine;
-use crate::sim::invariants::{IDEMPOTENT_TOPIC, KAFKA_TOPICS, Seen};
+use crate::sim::invariants::{BUSY_PARTITION, KafkaPartition, Seen};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::Offset;
+use tercet::kafka::gateway::Session;
 use tercet::kafka::wire::{
-    BatchWriter, Caller, Code, Fetch, FetchFrom, Join, Malformed, Partition, Produce, ProducerStamp, Reader,
-    Record,
+    BatchWriter, Caller, Code, Fetch, FetchFrom, Join, Malformed, NewTopic, Partition, Produce,
+    ProducerStamp, Reader, Record,
 };
 
 const SEQUENCES: u32 = 1 << 31;
 pub(super) const LATEST: i64 = -1;
 pub(super) const EARLIEST: i64 = -2;
 
-pub(super) const fn partition<T>(topic: &'static str, value: T) -> Partition<&'static str, T> {
-    Partition { topic, index: 0, value }
+pub(super) const fn partition<T>((topic, index): KafkaPartition, value: T) -> Partition<&'static str, T> {
+    Partition { topic, index, value }
 }
 
-fn note(machine: &Machine, topic: &'static str, seen: Seen) {
-    machine.record.borrow().history.borrow_mut().kafka.seen.push((topic, seen));
+fn note(machine: &Machine, of: KafkaPartition, seen: Seen) {
+    machine.record.borrow().history.borrow_mut().kafka.seen.push((of, seen));
+}
+
+/// The partitions of this run. It creates their topic if that needs more than one.
+fn prepare_partitions(machine: &Machine, connection: &mut Connection<'_>) -> [KafkaPartition; 2] {
+    let all @ [_, (name, last)] = machine.record.borrow().history.borrow().kafka.partitions();
+    let create = move |session: &mut Session<'_>| {
+        session.create(NewTopic { name, partitions: last + 1, replicas: 1, configs: Vec::new() })
+    };
+    while last > 0
+        && machine.check().is_ok()
+        && !matches!(connection.ask(create), Some(Ok(()) | Err(Code::TopicAlreadyExists)))
+    {}
+    all
 }
 
 pub(super) fn fail(machine: &Machine, invariant: &'static str, what: String) {
@@ -51,8 +65,8 @@ pub(super) fn encode_batch(machine: &Machine, stamp: ProducerStamp, numbers: Ran
     bytes
 }
 
-pub(super) fn to_request<'a>(topic: &'static str, batch: &'a [u8]) -> Produce<'a> {
-    let batches = vec![partition(topic, batch)];
+pub(super) fn to_request(to: KafkaPartition, batch: &[u8]) -> Produce<'_> {
+    let batches = vec![partition(to, batch)];
     Produce { is_transactional: false, wants_response: true, repeats_timestamps: true, batches }
 }
 
@@ -112,13 +126,12 @@ impl Producer {
         (0..machine.between(1, 5)).for_each(|_| self.add_batch(machine));
     }
 
-    fn send(&mut self, machine: &Machine, connection: &mut Connection<'_>, topic: &'static str) {
+    fn send(&mut self, machine: &Machine, connection: &mut Connection<'_>, to: KafkaPartition) {
         let batches: Vec<_> = self.open.iter().map(|(.., bytes)| bytes.clone()).collect();
         let has_warned = Rc::clone(&self.has_warned);
         let responses = connection.ask_or_close(move |session| {
             let before = session.unverified_batches();
-            let responses =
-                session.produce(&batches.iter().map(|it| to_request(topic, it)).collect::<Vec<_>>());
+            let responses = session.produce(&batches.iter().map(|it| to_request(to, it)).collect::<Vec<_>>());
             has_warned.set(has_warned.get() || session.unverified_batches() > before);
             let is_complete = responses.len() == batches.len();
             (responses, is_complete)
@@ -127,9 +140,9 @@ impl Producer {
             let (sequence, numbers, _) = self.open.pop_front().expect("each response has a batch");
             let may_be_refused = self.has_purged || self.has_warned.get();
             match response {
-                Ok(_) => note(machine, topic, Seen::Acknowledged(numbers)),
+                Ok(offset) => note(machine, to, Seen::Acknowledged(numbers, offset)),
                 Err(refusal) if may_be_refused && refusal.code == Code::OutOfOrderSequenceNumber => {
-                    note(machine, topic, Seen::Refused);
+                    note(machine, to, Seen::Refused);
                     return self.begin_epoch();
                 }
                 Err(refusal) => {
@@ -146,9 +159,9 @@ impl Producer {
 }
 
 pub fn produce(machine: &Machine, place: usize) {
-    let topic = KAFKA_TOPICS[place];
     let mut connection = Connection::new(machine);
-    let is_idempotent = topic == IDEMPOTENT_TOPIC;
+    let to = prepare_partitions(machine, &mut connection)[place];
+    let is_idempotent = to == BUSY_PARTITION;
     // After a restore, it starts again.
     let first = machine.record.borrow().starts << 32;
     let id = if is_idempotent { first.cast_signed() } else { -1 };
@@ -157,7 +170,7 @@ pub fn produce(machine: &Machine, place: usize) {
         if producer.open.is_empty() {
             producer.add_batches(machine);
         }
-        producer.send(machine, &mut connection, topic);
+        producer.send(machine, &mut connection, to);
         let is_quiet = producer.open.is_empty() && (!is_idempotent || machine.chance(20_000));
         machine.sleep(machine.between(1, if is_quiet { 4000 } else { 100 }) * NS_PER_MS);
     }
@@ -167,8 +180,11 @@ pub fn produce(machine: &Machine, place: usize) {
 struct Group<'a> {
     machine: &'a Machine,
     connection: Connection<'a>,
-    topic: &'static str,
+    name: &'static str,
+    own: KafkaPartition,
     offset: u64,
+    /// Another partition of the same topic, which it reads too, and its offset there.
+    beside: Option<(KafkaPartition, u64)>,
     /// The last commit that was acknowledged.
     committed: u64,
     is_member: bool,
@@ -200,7 +216,7 @@ pub(super) fn read_batches(bytes: &[u8]) -> Result<(Vec<u64>, Option<u64>), Malf
 
 impl Group<'_> {
     fn list_offset(&mut self, time: i64) -> Option<u64> {
-        let asked = partition(self.topic, time);
+        let asked = partition(self.own, time);
         self.connection.ask(|session| session.list_offset(asked))?.ok()?.offset
     }
 
@@ -208,13 +224,25 @@ impl Group<'_> {
         let machine = self.machine;
         let from = self.offset;
         let bytes_max = machine.between(100, 20_000) as i32;
-        let partitions = vec![partition(self.topic, FetchFrom { offset: from as i64, bytes_max })];
+        let ask = |(of, offset)| partition(of, FetchFrom { offset: u64::cast_signed(offset), bytes_max });
+        let partitions = [(self.own, from)].into_iter().chain(self.beside).map(ask).collect();
         let bytes_min = machine.between(0, 1) as i32;
         let request = Fetch { wait_ms: 20, bytes_min, bytes_max, takes_empty_batches, partitions };
-        let fetched = match self.connection.ask(move |session| session.fetch(&request))? {
+        let mut answers = self.connection.ask(move |session| session.fetch(&request))?;
+        if let Some((of, offset)) = &mut self.beside {
+            match answers.remove(1) {
+                Ok(fetched) => {
+                    let (offsets, next) = read_batches(&fetched.batches).expect("valid batches");
+                    let next = next.unwrap_or(*offset);
+                    note(machine, *of, Seen::Fetched(std::mem::replace(offset, next)..next, offsets));
+                }
+                Err(_) => *offset = from,
+            }
+        }
+        let fetched = match answers.remove(0) {
             Err(Code::OffsetOutOfRange) => {
                 self.offset = self.list_offset(EARLIEST).filter(|earliest| *earliest > from)?;
-                note(machine, self.topic, Seen::Lost(from..self.offset));
+                note(machine, self.own, Seen::Lost(from..self.offset));
                 return None;
             }
             fetched => fetched.ok()?,
@@ -231,7 +259,7 @@ impl Group<'_> {
             );
             fail(machine, "a fetch keeps its limits", what);
         }
-        note(machine, self.topic, Seen::Fetched(from..self.offset, offsets));
+        note(machine, self.own, Seen::Fetched(from..self.offset, offsets));
         Some(())
     }
 
@@ -244,7 +272,7 @@ impl Group<'_> {
 
     /// `None`: a request has failed.
     fn commit(&mut self) -> Option<()> {
-        let group = self.topic;
+        let Self { name: group, own, .. } = *self;
         let offset = self.offset;
         let caller = Caller { group, generation: -1, member_id: "", instance_id: None };
         if self.is_member && self.member.is_none() {
@@ -266,7 +294,7 @@ impl Group<'_> {
         let stored = self.connection.ask(move |session| {
             session.commit(
                 &Caller { generation, member_id: &member_id, ..caller },
-                partition(group, offset as i64),
+                partition(own, offset as i64),
             )
         });
         match stored {
@@ -277,32 +305,35 @@ impl Group<'_> {
     }
 
     fn compare_numbers(&mut self) -> Option<()> {
-        let group = self.topic;
+        let Self { name: group, own, .. } = *self;
         let earliest = self.list_offset(EARLIEST)?;
-        let found =
-            self.connection.ask(move |session| session.committed(group, partition(group, ())))?.ok()?;
+        let found = self.connection.ask(move |session| session.committed(group, partition(own, ())))?.ok()?;
         let latest = self.list_offset(LATEST)?;
         let committed = found.unwrap_or(0);
         if earliest > latest || committed > latest {
             fail(self.machine, "a topic's numbers agree", format!("{earliest}, {committed} and {latest}"));
         }
-        note(self.machine, group, Seen::Unread(self.offset..committed));
-        note(self.machine, group, Seen::Repeated(committed..self.committed));
+        note(self.machine, own, Seen::Unread(self.offset..committed));
+        note(self.machine, own, Seen::Repeated(committed..self.committed));
         if found.is_some_and(|committed| committed < earliest) {
             // Retention can have deleted the unread record between the two requests.
             let earliest = self.list_offset(EARLIEST)?;
-            note(self.machine, group, Seen::Lost(committed..earliest));
+            note(self.machine, own, Seen::Lost(committed..earliest));
         }
         Some(())
     }
 }
 
 pub fn read(machine: &Machine, place: usize) {
-    let connection = Connection::new(machine);
-    let topic = KAFKA_TOPICS[place];
+    let mut connection = Connection::new(machine);
+    let all = prepare_partitions(machine, &mut connection);
+    let own = all[place];
     let is_member = machine.chance(500_000);
     let offset = machine.record.borrow().last_read.next().0;
-    let mut group = Group { machine, connection, topic, offset, committed: 0, is_member, member: None };
+    let beside = Some((all[1 - place], offset)).filter(|((topic, _), _)| *topic == own.0);
+    let name = ["busy", "quiet"][place];
+    let mut group =
+        Group { machine, connection, name, own, offset, beside, committed: 0, is_member, member: None };
     while machine.check().is_ok() && !is_stopping(machine) {
         match machine.between(0, 39) {
             0 => {

@@ -94,7 +94,9 @@ impl Admin<'_> {
             ProducerStamp { id: 1, epoch: 0, sequence: 0 },
             first..first + RECORDS,
         );
-        if let Err(refusal) = self.ask(move |session| session.produce(&[to_request(topic, &batch)]).pop())? {
+        if let Err(refusal) =
+            self.ask(move |session| session.produce(&[to_request((topic, 0), &batch)]).pop())?
+        {
             fail(self.machine, "a valid batch is not refused", format!("{topic}: {refusal}"));
         }
         Some(())
@@ -113,17 +115,18 @@ impl Admin<'_> {
 
     fn check_records(&mut self, expected: u64) -> Option<()> {
         let mut find = |time: i64| {
-            self.ask(move |session| session.list_offset(partition(DELETED_TOPIC, time)).ok()?.offset)
+            self.ask(move |session| session.list_offset(partition((DELETED_TOPIC, 0), time)).ok()?.offset)
         };
         let mut offset = find(EARLIEST)?;
         let end = find(LATEST)?;
         let mut count = 0;
         while offset < end {
             let bytes_max = 1 << 20;
-            let partitions = vec![partition(DELETED_TOPIC, FetchFrom { offset: offset as i64, bytes_max })];
+            let partitions =
+                vec![partition((DELETED_TOPIC, 0), FetchFrom { offset: offset as i64, bytes_max })];
             let request =
                 Fetch { wait_ms: 20, bytes_min: 1, bytes_max, takes_empty_batches: true, partitions };
-            let fetched = self.ask(move |session| unless_retried(session.fetch(&request)))?;
+            let fetched = self.ask(move |session| unless_retried(session.fetch(&request).remove(0)))?;
             let (offsets, next) =
                 read_batches(&fetched.expect("the topic is kept").batches).expect("valid batches");
             count += offsets.len() as u64;
