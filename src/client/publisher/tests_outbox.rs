@@ -175,3 +175,29 @@ fn event_above_credit_is_sent_alone() {
     outbox.acknowledge(&run(1, 1), Sequence(1)).unwrap();
     assert_eq!(outbox.take_frame(&CREDIT).map(|frame| frame.count), Some(1));
 }
+
+#[test]
+fn parts_end_with_their_batch_and_within_the_credit() {
+    let mut outbox = Outbox::new(Sequence(1));
+    let mut add = |count, is_complete: bool| {
+        for number in 1..=count {
+            outbox.is_within_batch = number < count || !is_complete;
+            outbox.push(&event(b""), usize::MAX).unwrap();
+        }
+        Vec::from_iter(std::iter::from_fn(|| {
+            outbox.take_frame(&CREDIT).map(|frame| (frame.count, frame.is_part))
+        }))
+    };
+    assert_eq!(add(3, false), [(3, true)]);
+    assert_eq!(add(2, true), [(2, false)]);
+
+    // A node that held all of the credit would wait for ever.
+    let mut outbox = Outbox::new(Sequence(1));
+    outbox.is_within_batch = true;
+    let mut are_parts = Vec::new();
+    for _ in 0..CREDIT.events {
+        outbox.push(&event(b""), usize::MAX).unwrap();
+        are_parts.extend(outbox.take_frame(&CREDIT).map(|frame| frame.is_part));
+    }
+    assert_eq!(are_parts, [&[true; CREDIT.events - 1][..], &[false]].concat());
+}
