@@ -69,7 +69,7 @@ impl<'a> Fetching<'a> {
                 .zip(&cursors)
                 .map(|(asked, cursor)| asked.with(cursor.map(|_| Fetched::default()))),
         );
-        let mut streams = self.form_streams(request, &cursors);
+        let mut streams = self.form_streams(account, request, &cursors);
         let mut response = Response::new(self.gateway.responses.empty_share(), to_size(request.bytes_max));
         self.collect(account, &mut streams, &mut response, to_size(request.bytes_min), deadline);
 
@@ -138,7 +138,12 @@ impl<'a> Fetching<'a> {
     }
 
     /// Divides the valid partitions into streams, in the order of their topics, and gives each stream its idle subscriber.
-    fn form_streams<'r>(&self, request: &Fetch<'r>, cursors: &[Result<Cursor, Code>]) -> Vec<Stream<'a, 'r>> {
+    fn form_streams<'r>(
+        &self,
+        account: &Account,
+        request: &Fetch<'r>,
+        cursors: &[Result<Cursor, Code>],
+    ) -> Vec<Stream<'a, 'r>> {
         let valid = cursors.iter().enumerate().filter_map(|(place, cursor)| Some((place, cursor.ok()?)));
         let mut valid = Vec::from_iter(valid);
         valid.sort_by_key(|(place, cursor)| (request.partitions[*place].topic, cursor.position));
@@ -147,7 +152,11 @@ impl<'a> Fetching<'a> {
         for (place, cursor) in valid {
             let asked = &request.partitions[place];
             let member = Member::new(place, asked.index, cursor, to_size(asked.value.bytes_max));
-            match streams.last_mut().filter(|last| last.topic == asked.topic && last.can_serve(&member)) {
+            let topic_start = account.ends.watermarks().start(asked.topic);
+            match streams
+                .last_mut()
+                .filter(|last| last.topic == asked.topic && last.can_serve(&member, topic_start))
+            {
                 Some(last) => last.members.push(member),
                 None => {
                     let idle = pool.take(&self.key_of(asked.topic, cursor.position));

@@ -103,10 +103,12 @@ impl<'a> Stream<'a, '_> {
         self.members.iter().filter_map(|member| Some(member.cursor.ok()?.position)).min()
     }
 
-    /// `next` must not be behind the members.
-    pub fn can_serve(&self, next: &Member) -> bool {
-        let distance = next.cursor.ok().zip(self.position()).map(|(cursor, first)| cursor.position - first);
-        distance.is_some_and(|distance| distance <= DISTANCE_MAX)
+    /// `next` must not be behind the members. A stream before `topic_start` can fail in each request, and would never reach a later member.
+    pub fn can_serve(&self, next: &Member, topic_start: u64) -> bool {
+        let is_near = |(next, first): (Cursor, u64)| {
+            next.position - first <= DISTANCE_MAX && (first < topic_start) == (next.position < topic_start)
+        };
+        next.cursor.ok().zip(self.position()).is_some_and(is_near)
             && self.members.iter().all(|member| member.index != next.index)
     }
 

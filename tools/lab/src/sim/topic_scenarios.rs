@@ -23,11 +23,7 @@ pub(super) const TOPIC_SCENARIOS: &[Profile] = &[
         name: "kafka-topics",
         about: "a client creates and deletes a topic, while gateways crash, or can't read the tables or the archive",
         features: &[Feature::Kafka],
-        adjust: |plan| {
-            keep_all_lists(plan);
-            plan.publishers.truncate(1);
-            plan.publishers[0].pause_ns = 100 * NS_PER_MS;
-        },
+        adjust: publish_mostly_through_gateways,
         script: Some(create_and_delete_topics),
         reaches: &[rare::KAFKA_TOPIC_CREATED_AGAIN],
         ..Profile::PLAIN
@@ -36,7 +32,7 @@ pub(super) const TOPIC_SCENARIOS: &[Profile] = &[
         name: "kafka-partitions",
         about: "a topic has a busy and a quiet partition, while gateways crash and retention deletes its events",
         features: &[Feature::Kafka],
-        adjust: keep_all_lists,
+        adjust: publish_mostly_through_gateways,
         script: Some(|cluster| {
             cluster.history.borrow_mut().kafka.has_partitions = true;
             cluster.run_for(20 * NS_PER_S)
@@ -63,6 +59,12 @@ fn keep_all_lists(plan: &mut Plan) {
     // A node has no list for a segment that is deleted as soon as it ends.
     plan.shape.retention.iter_mut().for_each(|retention| retention.bytes = Some(1));
     plan.shape.lists = ListLimits { pause_ns: 100_000, ..ListLimits::default() };
+}
+
+fn publish_mostly_through_gateways(plan: &mut Plan) {
+    keep_all_lists(plan);
+    plan.publishers.truncate(1);
+    plan.publishers[0].pause_ns = 100 * NS_PER_MS;
 }
 
 fn create_and_delete_topics(cluster: &mut Cluster) -> Result<(), Violation> {

@@ -69,8 +69,13 @@ pub fn request_seeds() -> Vec<(String, Vec<u8>)> {
 
 pub fn batch_seeds() -> Vec<(String, Vec<u8>)> {
     let headers = vec![("a", Some(&b"1"[..])), ("key", None)];
-    let full =
-        Record { timestamp_unix_ns: Some(1 << 60), key: Some(b"key"), value: Some(&[7; 200]), headers };
+    let full = Record {
+        timestamp_unix_ns: Some(1 << 60),
+        key: Some(b"key"),
+        value: Some(&[7; 200]),
+        headers,
+        partition: 0,
+    };
     let plain = encode([full.clone(), Record::default(), full].into_iter());
     let (header, records) = plain.split_at(RECORDS_AT);
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
