@@ -187,7 +187,7 @@ mod deep {
     #[test]
     fn stopped_group_continues_after_other_topics_are_deleted() {
         let cluster = with_short_retention(1, 0);
-        let mut gateway = Gateway::start(&cluster);
+        let mut gateway = Gateway::start_without_strict_topics(&cluster);
         assert_eq!(gateway.connect().produce("quiet", &batch(&["first"])), Ok(1));
         assert_eq!(gateway.connect().commit("g", &(-1, String::new()), "quiet", 2), Ok(()));
         gateway.kill();

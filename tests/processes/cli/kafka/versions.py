@@ -17,10 +17,9 @@ REFUSALS = {
     "SaslHandshake": 33,
     "SaslAuthenticate": 34,
     "DeleteTopics": 73,
-    # These name the setting 't', and the present count.
+    # These name an unknown setting, or the present count.
     "CreateTopics": 40,
     "AlterConfigs": 40,
-    "IncrementalAlterConfigs": 40,
     "CreatePartitions": 37,
 }
 host, port = sys.argv[1].rsplit(":", 1)
