@@ -19,6 +19,7 @@ use super::allowed::AllowedTopics;
 use super::created::CreatedTopics;
 use super::ends::Ends;
 use super::facts::KnownFacts;
+use super::gaps::Scans;
 use super::partitions::KnownCounts;
 use super::reset_guard::ResetGuard;
 use super::warnings::warn;
@@ -48,9 +49,8 @@ pub struct Account {
     pub writable: AllowedTopics,
     /// The login was changed or removed. `logins.rs` sets this flag, and the account's connections then close.
     pub is_revoked: AtomicBool,
-    aged: Mutex<AgedOffsets>,
-    /// The offset up to which `gaps.rs` has scanned all topics of this gateway.
-    pub scanned_until: AtomicU64,
+    pub aged_positions: Mutex<AgedOffsets>,
+    pub scans: Mutex<Scans>,
     /// Each store is opened at its first use.
     stores: [Mutex<Option<PositionStore>>; STORES],
     /// For a login: the account of the gateway's own certificate, if it has one.
@@ -59,9 +59,23 @@ pub struct Account {
 
 /// The offsets that a retention by age will reach soon.
 #[derive(Default)]
-struct AgedOffsets {
+pub struct AgedOffsets {
     before: u64,
     next_update: Duration,
+}
+
+impl AgedOffsets {
+    /// Positions and scans before the returned offset are due to move on. After a burst, an offset in the newer half of the log can be too
+    /// old. So twice within this age, all offsets before the log's end become due.
+    pub fn first_recent(&mut self, account: &Account, age_ms: Option<u64>) -> u64 {
+        let now = account.cluster.now();
+        let watermarks = account.ends.watermarks();
+        if let Some(age_ms) = age_ms.filter(|_| now >= self.next_update && watermarks.log_end > self.before) {
+            self.before = watermarks.log_end;
+            self.next_update = now + Duration::from_millis(age_ms / 2);
+        }
+        self.before.max(watermarks.middle())
+    }
 }
 
 /// What a login must be allowed to do with a topic, so that the gateway uses its own certificate for it.
@@ -93,8 +107,8 @@ impl Account {
             writable: AllowedTopics::new(&cluster),
             cluster,
             is_revoked: AtomicBool::new(false),
-            aged: Mutex::default(),
-            scanned_until: AtomicU64::new(0),
+            aged_positions: Mutex::default(),
+            scans: Mutex::default(),
             stores: Default::default(),
             of_gateway,
         }
@@ -165,19 +179,6 @@ impl Account {
         self.check_readable(partition.topic)?;
         let exists = self.has_partition(partition).map_err(|error| read_error(&error))?;
         exists.then_some(()).ok_or(Code::UnknownTopicOrPartition)
-    }
-
-    /// Positions and scans before the returned offset are due to move on. After a burst, an offset in the newer half of the log can be too
-    /// old. So twice within the retention's age, all offsets before the log's end become due.
-    pub fn first_recent_offset(&self, age_ms: Option<u64>) -> u64 {
-        let now = self.cluster.now();
-        let mut aged = self.aged.lock();
-        let watermarks = self.ends.watermarks();
-        if let Some(age_ms) = age_ms.filter(|_| now >= aged.next_update && watermarks.log_end > aged.before) {
-            aged.before = watermarks.log_end;
-            aged.next_update = now + Duration::from_millis(age_ms / 2);
-        }
-        aged.before.max(watermarks.middle())
     }
 
     /// Runs `work` with the store of a group's positions.

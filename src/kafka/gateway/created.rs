@@ -17,6 +17,7 @@ use crate::kafka::wire::{PARTITIONS_MAX, is_valid_topic};
 pub const TABLE: &str = "kafka/topics";
 /// Kafka has no setting with this name.
 const PARTITIONS: &str = "tercet.partitions";
+const RAISES: &str = "tercet.raises";
 /// The longest time that a request waits for the table.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// Requests get the last error for this time. Otherwise each request would wait for the timeouts of all earlier requests.
@@ -30,6 +31,8 @@ pub type TopicSettings = BTreeMap<String, String>;
 pub struct Created {
     pub settings: TopicSettings,
     pub partitions: i32,
+    /// The earlier counts. Each applies before an offset, so that a raise moves no record. `None`: before the offset of the next row.
+    earlier_counts: Vec<(i32, Option<u64>)>,
     /// The offset of its row. `None`: it has none.
     pub version: Option<u64>,
     /// Release 0.5 has written the row, and may have accepted a retention without a rule.
@@ -38,11 +41,38 @@ pub struct Created {
 
 impl Default for Created {
     fn default() -> Self {
-        Self { settings: TopicSettings::new(), partitions: 1, version: None, is_of_previous_release: false }
+        Self {
+            settings: TopicSettings::new(),
+            partitions: 1,
+            earlier_counts: Vec::new(),
+            version: None,
+            is_of_previous_release: false,
+        }
     }
 }
 
 impl Created {
+    pub fn new(settings: TopicSettings, partitions: i32) -> Self {
+        Self { settings, partitions, ..Self::default() }
+    }
+
+    pub fn with_settings(self, settings: TopicSettings) -> Self {
+        Self { settings, ..self }
+    }
+
+    pub fn raised_to(mut self, partitions: i32) -> Self {
+        assert!(partitions > self.partitions, "a count only rises");
+        self.earlier_counts.push((std::mem::replace(&mut self.partitions, partitions), None));
+        self
+    }
+
+    /// The partition has no record before this offset.
+    #[inline]
+    pub fn find_begin(&self, index: i32) -> u64 {
+        let without = self.earlier_counts.iter().rfind(|(count, _)| *count <= index);
+        without.and_then(|(_, before)| *before).unwrap_or(0)
+    }
+
     fn parse(row: &Row) -> Result<Self, Error> {
         let invalid = || {
             let topic = shown(&row.key);
@@ -55,12 +85,27 @@ impl Created {
         let partitions = count.as_ref().map_or(Some(1), |count| count.parse().ok());
         let partitions =
             partitions.filter(|count| (1..=PARTITIONS_MAX).contains(count)).ok_or_else(invalid)?;
-        Ok(Self { settings, partitions, version: Some(row.offset), is_of_previous_release: count.is_none() })
+        let raises = settings.remove(RAISES).map_or(Ok(Vec::new()), |text| serde_json::from_str(&text));
+        let mut earlier_counts: Vec<(i32, Option<u64>)> = raises.map_err(|_| invalid())?;
+        earlier_counts.iter_mut().for_each(|(_, before)| *before = before.or(Some(row.offset)));
+        Ok(Self {
+            settings,
+            partitions,
+            earlier_counts,
+            version: Some(row.offset),
+            is_of_previous_release: count.is_none(),
+        })
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut all = self.settings.clone();
         all.insert(PARTITIONS.to_owned(), self.partitions.to_string());
+        if !self.earlier_counts.is_empty() {
+            all.insert(
+                RAISES.to_owned(),
+                serde_json::to_string(&self.earlier_counts).expect("these are numbers"),
+            );
+        }
         serde_json::to_vec(&all).expect("these are texts")
     }
 }

@@ -278,17 +278,30 @@ fn lock(positions: &SharedPositions) -> Result<MutexGuard<'_, Positions>, Code> 
     positions.try_lock_for(TIMEOUT).ok_or(Code::CoordinatorLoadInProgress)
 }
 
-/// An offset up to which the partition has no record from `offset` on. Only offsets before `first_recent` are worth a read of its gaps.
-fn skip_quiet(account: &Account, partition: &PartitionId, offset: u64, first_recent: u64) -> Option<u64> {
-    let topic = &partition.topic;
-    let of_topic = skip_quiet_topic(account, topic, offset);
-    let first = of_topic.unwrap_or(offset);
-    if first >= first_recent {
-        return of_topic;
+/// Finds how far partitions have no record.
+struct Skipper<'a> {
+    account: &'a Account,
+    /// The last topic with partitions, and its gaps.
+    last: Option<(String, Gaps)>,
+}
+
+impl Skipper<'_> {
+    fn skip_gap(&mut self, PartitionId { topic, index }: &PartitionId, offset: u64) -> Option<u64> {
+        if !gaps::has_partitions(self.account, topic) {
+            return None;
+        }
+        self.last.take_if(|(last, _)| last != topic);
+        // Without the table, the position stays until the next periodic call.
+        let read = || (topic.clone(), Gaps::read(self.account, topic).unwrap_or_default());
+        Some(self.last.get_or_insert_with(read).1.skip(*index, offset)).filter(|end| *end > offset)
     }
-    // Without the table, the position stays until the next periodic call.
-    let skipped = Gaps::read(account, topic).map_or(first, |gaps| gaps.skip(partition.index, first));
-    (skipped > first).then(|| skip_quiet_topic(account, topic, skipped).unwrap_or(skipped)).or(of_topic)
+
+    /// An offset up to which the partition has no record from `offset` on.
+    fn skip_quiet(&mut self, partition: &PartitionId, offset: u64) -> Option<u64> {
+        let of_topic = skip_quiet_topic(self.account, &partition.topic, offset);
+        let after_gap = self.skip_gap(partition, of_topic.unwrap_or(offset));
+        after_gap.map(|end| skip_quiet_topic(self.account, &partition.topic, end).unwrap_or(end)).or(of_topic)
+    }
 }
 
 fn skip_quiet_topic(account: &Account, topic: &str, offset: u64) -> Option<u64> {
@@ -310,11 +323,10 @@ pub fn advance_members(gateway: &Gateway) {
         let Ok(mut positions) = lock(&shared) else { continue };
         account.ends.update_if_due(&positions.topics());
         positions.forget_deleted(&account.ends);
-        let facts = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything());
-        let first_recent = facts.map_or(0, |facts| account.first_recent_offset(facts.retention_ms));
+        let mut skipper = Skipper { account: &account, last: None };
         // `change` logs its errors, and the next periodic call retries.
         let _ = Groups { gateway, account: &account }.change(&name, |store| {
-            positions.advance_quiet(store, &name, |it, offset| skip_quiet(&account, it, offset, first_recent))
+            positions.advance_quiet(store, &name, |partition, offset| skipper.skip_quiet(partition, offset))
         });
     }
 }
@@ -322,9 +334,10 @@ pub fn advance_members(gateway: &Gateway) {
 /// Moves on the positions of groups without members, before retention reaches them. Each position needs two log entries (open and
 /// advance). So this waits until the positions are in the older half of the log, or until half of the retention's age has passed.
 pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
-    let Some(facts) = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything()) else {
+    let retention = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything());
+    if retention.is_none() && !gaps::has_any_partitions(account) {
         return;
-    };
+    }
     // This store is temporary, unlike the account's stores, so that a login without groups keeps no connections open.
     let listed = PositionStore::new(&account.cluster).and_then(|mut store| store.list(&account.prefix));
     let consumers = match listed {
@@ -353,9 +366,13 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
             continue;
         }
         account.ends.update_if_due(&partitions.iter().map(|(it, _)| &*it.topic).collect::<Vec<_>>());
-        let first_recent = account.first_recent_offset(facts.retention_ms);
-        partitions.retain(|(it, position)| {
-            *position < first_recent && skip_quiet(account, it, *position, first_recent).is_some()
+        let first_recent = retention
+            .map_or(0, |facts| account.aged_positions.lock().first_recent(account, facts.retention_ms));
+        let mut skipper = Skipper { account, last: None };
+        // The records of other partitions would count as unread, so a position in a gap doesn't wait.
+        partitions.retain(|(it, position)| match *position < first_recent {
+            true => skipper.skip_quiet(it, *position).is_some(),
+            false => skipper.skip_gap(it, *position).is_some(),
         });
 
         let advance = |store: &mut PositionStore| {
@@ -363,7 +380,7 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
             positions.open(store, &name, partitions.iter().map(|(it, _)| it))?;
             // These consumers were deleted meanwhile, and opening has created them again.
             positions.without_position().iter().try_for_each(|it| positions.delete(store, &name, it))?;
-            positions.advance_quiet(store, &name, |it, offset| skip_quiet(account, it, offset, first_recent))
+            positions.advance_quiet(store, &name, |partition, offset| skipper.skip_quiet(partition, offset))
         };
         // `with_positions` logs an error. The remaining groups then wait for the next periodic call.
         if !partitions.is_empty() && account.with_positions(name.id(), advance).is_err() {

@@ -60,19 +60,12 @@ impl Account {
         self.counts.0.lock().get(topic).filter(|known| known.start == start).map(|known| known.partitions)
     }
 
-    /// A count that includes the partition `index`, or else the current one.
-    fn count_partitions(&self, topic: &str, index: i32) -> Result<i32, Error> {
-        match self.recall_partitions(topic).filter(|count| index < *count) {
-            Some(count) => Ok(count),
-            None => Ok(self.read_created(topic)?.unwrap_or_default().partitions),
-        }
-    }
-
     pub fn has_partition<T>(
         &self,
         &Partition { topic, index, .. }: &Partition<&str, T>,
     ) -> Result<bool, Error> {
-        Ok(index == 0 || index < self.count_partitions(topic, index)?)
+        let is_known = index == 0 || self.recall_partitions(topic).is_some_and(|count| index < count);
+        Ok(is_known || self.read_created(topic)?.is_some_and(|created| index < created.partitions))
     }
 }
 
@@ -87,28 +80,24 @@ impl KnownCounts {
 }
 
 /// Finds the partitions of one topic's events.
+#[derive(Default)]
 pub struct Router {
-    count: i32,
-    /// The topic had no more partitions when the events before this offset were written.
+    created: Created,
+    /// `created` has each raise before this offset.
     current_before: u64,
 }
 
-impl Default for Router {
-    fn default() -> Self {
-        Self { count: 1, current_before: 0 }
-    }
-}
-
 impl Router {
-    /// An event can be a copy from another topic. If it names a partition that its topic lacks, it is in partition 0.
+    /// An event can be a copy from another topic. If it names a partition that its topic lacked at that time, it is in partition 0.
     #[inline]
     pub fn route(&mut self, account: &Account, event: &StoredEvent<'_>) -> Result<i32, Error> {
         let named = find_partition(event.attributes());
-        if named >= self.count && event.offset >= self.current_before {
+        if named >= self.created.partitions && event.offset >= self.current_before {
             let log_end = account.ends.watermarks().log_end.max(event.offset + 1);
-            self.count = account.count_partitions(event.topic, named)?;
-            self.current_before = if named >= self.count { log_end } else { self.current_before };
+            self.created = account.read_created(event.topic)?.unwrap_or_default();
+            self.current_before = log_end;
         }
-        Ok(if named < self.count { named } else { 0 })
+        let exists = named < self.created.partitions && event.offset >= self.created.find_begin(named);
+        Ok(if exists { named } else { 0 })
     }
 }

@@ -235,7 +235,7 @@ impl Positions {
         &mut self,
         store: &mut PositionStore,
         name: &GroupName,
-        skip_quiet: impl Fn(&PartitionId, u64) -> Option<u64>,
+        mut skip_quiet: impl FnMut(&PartitionId, u64) -> Option<u64>,
     ) -> Result<bool, Error> {
         // Idle members don't commit, so nothing else would notice a reset.
         let all = self.opened.clone();

@@ -16,7 +16,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::entry::FOREVER_NS;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs};
-use crate::kafka::gateway::created::{Created, TopicSettings};
+use crate::kafka::gateway::created::TopicSettings;
 use crate::kafka::wire::response::{Config, Configs};
 use crate::kafka::wire::{Code, ConfigChanges, ConfigQuery, Refusal};
 
@@ -130,7 +130,7 @@ fn alter_topic(
     Keep { topic, settings: &settings, is_creation: false, only_validates }
         .apply(gateway, account, retention)?;
 
-    let new = Created { settings, ..old };
+    let new = old.with_settings(settings);
     let is_done =
         only_validates || account.with_rights(topic, Needs::Publish, |it| it.created.replace(topic, &new))?;
     is_done.then_some(()).ok_or_else(changed_meanwhile)

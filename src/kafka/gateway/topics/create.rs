@@ -9,6 +9,7 @@ use super::rules::Keep;
 use super::{Change, changed_meanwhile, settings};
 use crate::kafka::gateway::account::Needs;
 use crate::kafka::gateway::created::{Created, TopicSettings};
+use crate::kafka::gateway::gaps;
 use crate::kafka::wire::response::TopicResult;
 use crate::kafka::wire::{Code, NewCount, NewTopic, PARTITIONS_MAX, Refusal};
 
@@ -59,8 +60,7 @@ impl Change<'_> {
             Keep { topic, settings: &settings, is_creation: true, only_validates }
                 .apply(gateway, account, retention)?;
         }
-        let is_written =
-            self.write(topic, &Created { settings, partitions, ..Created::default() }, has_written)?;
+        let is_written = self.write(topic, &Created::new(settings, partitions), has_written)?;
         is_written.then_some(()).ok_or_else(exists)
     }
 
@@ -80,7 +80,7 @@ impl Change<'_> {
             return Err(Code::InvalidPartitions.because(text));
         }
         self.check_count(partitions)?;
-        self.write(topic, &Created { partitions, ..old }, has_written)?
+        self.write(topic, &old.raised_to(partitions), has_written)?
             .then_some(())
             .ok_or_else(changed_meanwhile)
     }
@@ -99,7 +99,9 @@ impl Change<'_> {
     fn check_count(self, partitions: i32) -> Result<(), Refusal> {
         match partitions {
             1 => Ok(()),
-            2..=PARTITIONS_MAX if self.gateway.has_strict_topics => self.gateway.brokers.check_partitions(),
+            2..=PARTITIONS_MAX if self.gateway.has_strict_topics => {
+                gaps::check_may_store(self.account).and_then(|()| self.gateway.brokers.check_partitions())
+            }
             // Clients would see the topic with one partition before its creation, and begin with that.
             2..=PARTITIONS_MAX => Err(Code::PolicyViolation.because(
                 "partitions need strict topics; start this tercet kafka without --strict-topics=false",

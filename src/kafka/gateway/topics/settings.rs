@@ -24,6 +24,8 @@ const VALUE_BYTES_MAX: usize = 1024;
 enum Values {
     Any,
     Number,
+    Ratio,
+    Flag,
     /// A number from 0 on, or -1 for no limit.
     Limit,
     OneOf(&'static [&'static str]),
@@ -31,7 +33,6 @@ enum Values {
     Policies,
 }
 
-const FLAG: Values = Values::OneOf(&["true", "false"]);
 /// The gateway refuses no timestamp for its distance from the present.
 const ANY_DISTANCE: Values = Values::OneOf(&["9223372036854775807"]);
 
@@ -54,18 +55,19 @@ const KNOWN: [(&str, Values); 36] = [
     ("max.compaction.lag.ms", Values::Number),
     // The second number is Kafka's default: 1 MiB, and the first bytes of a batch.
     ("max.message.bytes", Values::OneOf(&["1048576", "1048588"])),
-    ("message.downconversion.enable", FLAG),
+    ("message.downconversion.enable", Values::Flag),
     ("message.format.version", Values::Any),
     ("message.timestamp.after.max.ms", ANY_DISTANCE),
     ("message.timestamp.before.max.ms", ANY_DISTANCE),
     ("message.timestamp.difference.max.ms", ANY_DISTANCE),
     ("message.timestamp.type", Values::OneOf(&["CreateTime"])),
-    ("min.cleanable.dirty.ratio", Values::Number),
+    ("min.cleanable.dirty.ratio", Values::Ratio),
     ("min.compaction.lag.ms", Values::Number),
-    ("min.insync.replicas", Values::Number),
-    ("preallocate", FLAG),
-    ("remote.log.copy.disable", FLAG),
-    ("remote.log.delete.on.disable", FLAG),
+    // A majority of three nodes has each record.
+    ("min.insync.replicas", Values::OneOf(&["1", "2"])),
+    ("preallocate", Values::Flag),
+    ("remote.log.copy.disable", Values::Flag),
+    ("remote.log.delete.on.disable", Values::Flag),
     ("remote.storage.enable", Values::OneOf(&["false"])),
     (RETENTION_BYTES, Values::Limit),
     (RETENTION_MS, Values::Limit),
@@ -73,7 +75,7 @@ const KNOWN: [(&str, Values); 36] = [
     ("segment.index.bytes", Values::Number),
     ("segment.jitter.ms", Values::Number),
     ("segment.ms", Values::Number),
-    ("unclean.leader.election.enable", FLAG),
+    ("unclean.leader.election.enable", Values::Flag),
 ];
 
 pub fn list_names() -> impl Iterator<Item = &'static str> {
@@ -109,7 +111,11 @@ pub fn check_value(name: &str, value: &str) -> Result<(), Refusal> {
     };
     let advice = match values {
         _ if value.len() > VALUE_BYTES_MAX => "a shorter value".to_owned(),
-        Values::Number if !value.parse().is_ok_and(f64::is_finite) => "a number".to_owned(),
+        Values::Number if value.parse::<i64>().is_err() => "a whole number".to_owned(),
+        Values::Ratio if !value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)) => {
+            "0 to 1".to_owned()
+        }
+        Values::Flag if value.to_ascii_lowercase().parse::<bool>().is_err() => "true or false".to_owned(),
         Values::Limit if !value.parse().is_ok_and(|limit: i64| limit >= -1) => {
             "a number, or -1 for no limit".to_owned()
         }

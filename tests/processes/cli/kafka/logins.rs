@@ -288,6 +288,8 @@ fn weak_certificate_of_the_gateway_ends_no_check() {
     for topic in ["invoices.a", "invoices.sums-changelog"] {
         assert!(billing.produce(topic, &batch(&["1"])).is_ok());
     }
+    assert_eq!(billing.create_divided("invoices.b", 2), Err(44));
+    gateway.wait_log("the permission to publish to 'kafka/gaps'");
     assert_eq!(of_admin.connect().delete("invoices.a"), Ok(()));
     assert_eq!(billing.produce("invoices.a", &batch(&["late"])), Err(3));
 

@@ -1,8 +1,10 @@
 //! Topics with several partitions.
 
+use tercet::Event;
+
 use super::raw::{batch, stamped};
 use super::{Gateway, bodies};
-use crate::cli::archive::tercet;
+use crate::cli::archive::{client, tercet};
 use crate::cluster::{TestCluster, unused_address, wait_for};
 
 fn values(records: Vec<(u64, String)>) -> Vec<String> {
@@ -68,6 +70,44 @@ fn each_partition_has_its_own_records_and_positions() {
     assert_eq!(client.commit("g", &(-1, String::new()), "t:1", 4), Ok(()));
     assert_eq!(["t:0", "t:1", "t:3"].map(|of| client.committed("g", of)), [Ok(-1), Ok(4), Err(3)]);
     tercet(&cluster, "consumer show kafka/g/t:1").expect_code(0);
+}
+
+#[test]
+fn raise_moves_no_record() {
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start(&cluster);
+    let mut admin = gateway.connect();
+    let mut publisher = client(&cluster).publisher("copies").unwrap();
+    for (count, copy) in [(2, "a"), (3, "b"), (4, "c")] {
+        publisher.publish(Event::new("t", copy).with_attributes(&[("kafka.partition", b"2")])).unwrap();
+        assert_eq!((admin.raise("t", count), admin.alter("t", 0, ["segment.ms", "1"])), (Ok(()), Ok(())));
+    }
+    assert_eq!([0, 2].map(|index| gateway.kcat(&format!("-C -t t -p {index} -e -f %s"), "")), ["ab", "c"]);
+}
+
+#[test]
+fn positions_pass_the_records_of_other_partitions() {
+    let cluster = TestCluster::start(1);
+    let mut gateway = Gateway::start(&cluster);
+    let mut user = gateway.connect();
+    assert_eq!(user.create_divided("t", 2), Ok(()));
+    let first = user.produce("t:0", &batch(&["read"])).unwrap();
+    let mut gaps = client(&cluster).table("kafka/gaps").unwrap();
+    // A gateway scans at its start.
+    gateway.restart();
+    wait_for("a scan", || gaps.get("t").ok()?);
+    let mut user = gateway.connect();
+    assert_eq!(user.raise("t", 3), Ok(()));
+    let unread = user.produce("t:1", &batch(&["unread", "too"])).unwrap();
+    let tool = (-1, String::new());
+    for (partition, offset) in [("t:0", first + 1), ("t:1", 1), ("t:2", 1)] {
+        assert_eq!(user.commit("g", &tool, partition, offset), Ok(()));
+    }
+    gateway.restart();
+    let position =
+        |name| tercet(&cluster, &format!("consumer show kafka/g/{name} --json")).json()["position"].as_i64();
+    wait_for("later positions", || (position("t").min(position("t:2")) >= Some(unread + 2)).then_some(()));
+    assert_eq!(position("t:1"), Some(unread));
 }
 
 #[test]

@@ -28,6 +28,8 @@ fn setting_without_its_effect_is_refused() {
         (["message.timestamp.type", "LogAppendTime"], Err(40)),
         (["max.message.bytes", "10485760"], Err(40)),
         (["retention.bytes", "1000000000"], Err(40)),
+        (["min.insync.replicas", "3"], Err(40)),
+        (["segment.bytes", "1.5"], Err(40)),
         (["retention.ms", "604800000"], Err(44)),
         (["segment.bytes", "52428800"], Ok(())),
     ] {
