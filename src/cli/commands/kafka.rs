@@ -14,7 +14,7 @@ use crate::base::address::Address;
 use crate::base::heap::release_free_memory;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
-use crate::cli::terminal::heap::limit_heaps;
+use crate::cli::terminal::heap::{keep_freed_memory, limit_heaps};
 use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
 use crate::cli::terminal::output::print_stderr;
 use crate::kafka::gateway::{Gateway, Options, Ports, TIMEOUT, serve};
@@ -82,6 +82,7 @@ pub fn run(options: &KafkaOptions) -> Outcome {
     }
 
     limit_heaps();
+    keep_freed_memory();
     let Limits { connections_max, open_max } = fit_limits(raise_file_limit());
     let mut signals = node_signals()?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet kafka", TIMEOUT)?;
