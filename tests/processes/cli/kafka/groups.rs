@@ -213,6 +213,7 @@ mod deep {
             "-b {},{} -G {group} {QUICK} -E -X socket.timeout.ms=4000",
             gateways[0].address, gateways[1].address
         );
+        assert_eq!(gateways[0].connect().create_divided("orders", 1), Ok(()));
         let reader = gateways[0].spawn_kcat(&format!("{options} orders"));
         let mut sent = 0;
         let mut publish_and_wait = |cluster: &TestCluster| {
