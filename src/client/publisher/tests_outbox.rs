@@ -178,6 +178,7 @@ fn event_above_credit_is_sent_alone() {
 
 #[test]
 fn parts_end_with_their_batch_and_within_the_credit() {
+    const LARGE: Credit = Credit { bytes: 8 << 20, ..CREDIT };
     let mut outbox = Outbox::new(Sequence(1));
     let mut add = |count, is_complete: bool| {
         for number in 1..=count {
@@ -185,7 +186,7 @@ fn parts_end_with_their_batch_and_within_the_credit() {
             outbox.push(&event(b""), usize::MAX).unwrap();
         }
         Vec::from_iter(std::iter::from_fn(|| {
-            outbox.take_frame(&CREDIT).map(|frame| (frame.count, frame.is_part))
+            outbox.take_frame(&LARGE).map(|frame| (frame.count, frame.is_part))
         }))
     };
     assert_eq!(add(3, false), [(3, true)]);
@@ -195,9 +196,9 @@ fn parts_end_with_their_batch_and_within_the_credit() {
     let mut outbox = Outbox::new(Sequence(1));
     outbox.is_within_batch = true;
     let mut are_parts = Vec::new();
-    for _ in 0..CREDIT.events {
+    for _ in 0..LARGE.events {
         outbox.push(&event(b""), usize::MAX).unwrap();
-        are_parts.extend(outbox.take_frame(&CREDIT).map(|frame| frame.is_part));
+        are_parts.extend(outbox.take_frame(&LARGE).map(|frame| frame.is_part));
     }
-    assert_eq!(are_parts, [&[true; CREDIT.events - 1][..], &[false]].concat());
+    assert_eq!(are_parts, [&[true; LARGE.events - 1][..], &[false]].concat());
 }
