@@ -8,7 +8,8 @@
 //! The cluster can forget a producer. Opening it again restarts its sequences, which would store written events twice. So that is allowed
 //! only while no event can be in the log (`may_reopen`). The reactions also update the publisher's first sequences and its timeout.
 
-use super::core::{Core, Identity, Refusal};
+use super::core::{Core, Identity};
+use super::event::Refusal;
 use crate::base::ids::Sequence;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links, SentRequest};

@@ -9,8 +9,7 @@
 
 use std::collections::VecDeque;
 
-use super::core::Refusal;
-use super::event::{Ack, Event, Reply};
+use super::event::{Ack, Event, Refusal, Reply};
 use super::outbox::Outbox;
 use crate::base::ids::{Epoch, ProducerId, Sequence};
 use crate::base::limits::{ATTRIBUTES_COUNT_MAX, REPLY_BYTES_MAX};

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::calls::{Calls, push_call_or_copy};
-use super::event::{AckRange, Event};
+use super::event::{AckRange, Event, Refusal};
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
 use super::repetition::Repetition;
@@ -45,12 +45,6 @@ pub(super) enum Mode {
     CompareAndSet(Offset),
     /// The outbox has one transaction.
     Transaction(Arc<[Condition]>),
-}
-
-/// An error that the program has not got yet.
-pub(super) struct Refusal {
-    pub(super) sequence: Sequence,
-    pub(super) error: Error,
 }
 
 /// The publisher without its connections.

@@ -5,6 +5,7 @@
 use std::time::SystemTime;
 
 use crate::base::ids::{Offset, Sequence};
+use crate::client::error::Error;
 use crate::client::system::unix_ns;
 use crate::entry::EventParts;
 
@@ -157,4 +158,10 @@ impl AckRange {
         self.count -= 1;
         ack
     }
+}
+
+/// An error that the program has not got yet.
+pub(super) struct Refusal {
+    pub(super) sequence: Sequence,
+    pub(super) error: Error,
 }

@@ -403,7 +403,7 @@ impl Publisher {
             let unverified = engine.queue.requests.repetition.as_ref().filter(|it| it.held_count() > 0);
             let error = unverified.map(|repetition| repetition.explain_obstacle(&error)).unwrap_or(error);
             let sequence = engine.outbox().next_sequence().prev();
-            engine.queue.requests.refusals.push_back(core::Refusal { sequence, error });
+            engine.queue.requests.refusals.push_back(event::Refusal { sequence, error });
         }
         engine.queue.requests.continue_at(Sequence(sequence.max(1)), is_checked);
     }

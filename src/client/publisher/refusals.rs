@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
-use super::core::{Core, Refusal};
+use super::core::Core;
 use super::engine::Engine;
+use super::event::Refusal;
 use super::outbox::{Acked, Outbox, append};
 use super::repetition::Repetition;
 use crate::base::ids::{Offset, Sequence};

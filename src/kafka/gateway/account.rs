@@ -9,6 +9,7 @@
 //! A *store* (`PositionStore`) is a client that reads and changes the positions of consumers in the cluster. This file itself only
 //! reads from the cluster, but the `work` that callers pass can write.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,11 +17,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::allowed::AllowedTopics;
+use super::counts::KnownCounts;
 use super::created::CreatedTopics;
 use super::ends::Ends;
 use super::facts::KnownFacts;
-use super::gaps::Scans;
-use super::partitions::KnownCounts;
 use super::reset_guard::ResetGuard;
 use super::warnings::warn;
 use crate::base::checksum::hash64;
@@ -55,6 +55,16 @@ pub struct Account {
     stores: [Mutex<Option<PositionStore>>; STORES],
     /// For a login: the account of the gateway's own certificate, if it has one.
     of_gateway: Option<Arc<Self>>,
+}
+
+/// How far an account is with the scans of `gaps.rs`.
+#[derive(Default)]
+pub struct Scans {
+    /// All topics of this gateway are scanned up to this offset.
+    pub until: u64,
+    pub aged: AgedOffsets,
+    /// The topics with partitions, also those of other gateways.
+    pub topics: BTreeSet<String>,
 }
 
 /// The offsets that a retention by age will reach soon.

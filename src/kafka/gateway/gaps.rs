@@ -10,14 +10,13 @@
 //!
 //! Only `scan_topics` writes to the cluster.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::Gateway;
-use super::account::{Account, AgedOffsets, Needs, TIMEOUT, unless_refused};
+use super::account::{Account, Needs, Scans, TIMEOUT, unless_refused};
 use super::created::{Created, has_no_conflict};
 use super::facts::SETTINGS_AGE_MAX;
 use super::partitions::Router;
@@ -33,16 +32,6 @@ const GAPS_MAX: usize = 512;
 const AGE_MS_MAX: u64 = 120_000;
 /// After this time, a scan stores its result, and the next topic gets its turn.
 const SCAN_MAX: Duration = Duration::from_secs(2);
-
-/// How far an account is with its scans.
-#[derive(Default)]
-pub struct Scans {
-    /// All topics of this gateway are scanned up to this offset.
-    until: u64,
-    aged: AgedOffsets,
-    /// The topics with partitions, also those of other gateways.
-    topics: BTreeSet<String>,
-}
 
 /// The row of one topic.
 #[derive(Default, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -14,6 +14,7 @@ mod account;
 mod allowed;
 mod brokers;
 mod coordinator;
+mod counts;
 mod created;
 mod deletions;
 mod ends;

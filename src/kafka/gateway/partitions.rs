@@ -6,37 +6,17 @@
 //! The count is in the topic's row (`created.rs`). Reading it for each request would be slow. But a count only rises while its topic exists,
 //! so a remembered one is a lower bound, and the row is needed only for a higher partition. This file writes nothing to the cluster.
 
-use std::collections::HashMap;
-
-use parking_lot::Mutex;
-
 use super::account::{Account, Needs};
 use super::created::Created;
 use crate::client::{Error, StoredEvent};
 use crate::kafka::wire::{Partition, find_partition};
-
-const TOPICS_MAX: usize = 100_000;
-
-/// The counts that an account has read last.
-#[derive(Default)]
-pub struct KnownCounts(Mutex<HashMap<Box<str>, KnownCount>>);
-
-#[derive(Clone, Copy)]
-struct KnownCount {
-    partitions: i32,
-    /// The topic's start after its last deletion. A topic with another start is a new one.
-    start: u64,
-}
 
 impl Account {
     /// `None`: no client has created the topic.
     pub fn read_created(&self, topic: &str) -> Result<Option<Created>, Error> {
         let start = self.find_start(topic);
         let created = self.with_rights(topic, Needs::ReadOrPublish, |acting| acting.created.read(topic))?;
-        match &created {
-            Some(created) => self.counts.insert(topic, KnownCount { partitions: created.partitions, start }),
-            None => drop(self.counts.0.lock().remove(topic)),
-        }
+        self.counts.set(topic, start, created.as_ref().map(|created| created.partitions));
         Ok(created)
     }
 
@@ -50,14 +30,12 @@ impl Account {
 
     /// Remembers a count that a client gets.
     pub fn note_partitions(&self, topic: &str, partitions: i32) {
-        let start = self.find_start(topic);
-        self.counts.insert(topic, KnownCount { partitions, start });
+        self.counts.set(topic, self.find_start(topic), Some(partitions));
     }
 
     /// The topic has at least this many partitions. `None`: it is not known to exist.
     pub fn recall_partitions(&self, topic: &str) -> Option<i32> {
-        let start = self.find_start(topic);
-        self.counts.0.lock().get(topic).filter(|known| known.start == start).map(|known| known.partitions)
+        self.counts.get(topic, self.find_start(topic))
     }
 
     pub fn has_partition<T>(
@@ -66,16 +44,6 @@ impl Account {
     ) -> Result<bool, Error> {
         let is_known = index == 0 || self.recall_partitions(topic).is_some_and(|count| index < count);
         Ok(is_known || self.read_created(topic)?.is_some_and(|created| index < created.partitions))
-    }
-}
-
-impl KnownCounts {
-    fn insert(&self, topic: &str, count: KnownCount) {
-        let mut all = self.0.lock();
-        if all.len() >= TOPICS_MAX {
-            all.clear();
-        }
-        all.insert(topic.into(), count);
     }
 }
 

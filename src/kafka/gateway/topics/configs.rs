@@ -125,7 +125,7 @@ fn alter_topic(
     }
     let is_shown = |name: &str, value: &str| shown.get(name).is_some_and(|shown| shown == value);
     let settings = settings::apply(&old.settings, request, is_shown)?;
-    settings::check(&old.settings, &settings, retention)?;
+    settings::check(&old.settings, &settings, retention.bytes())?;
     check_age(topic, &old.settings, &settings, retention)?;
     Keep { topic, settings: &settings, is_creation: false, only_validates }
         .apply(gateway, account, retention)?;

@@ -56,7 +56,7 @@ impl Change<'_> {
         // The rule comes before the row. Otherwise a crash between them would leave a topic that exists, and never gets its rule.
         if !settings.is_empty() {
             let retention = Retention::read(account, topic)?;
-            settings::check(&TopicSettings::new(), &settings, retention)?;
+            settings::check(&TopicSettings::new(), &settings, retention.bytes())?;
             Keep { topic, settings: &settings, is_creation: true, only_validates }
                 .apply(gateway, account, retention)?;
         }

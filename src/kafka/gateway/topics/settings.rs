@@ -4,7 +4,6 @@
 //! only tune how Kafka stores a topic, and programs send them unasked, so they pass. A value whose effect a client could miss is refused.
 //! These functions only compute, and their callers store the results.
 
-use super::retention::Retention;
 use crate::base::clock::NS_PER_MS;
 use crate::base::text::shown;
 use crate::entry::FOREVER_NS;
@@ -90,12 +89,13 @@ fn is_compacted(settings: &TopicSettings) -> bool {
     cleanup_policy(settings).contains("compact")
 }
 
-/// Refuses the settings that differ from `old`, and that Kafka doesn't know or whose effect is missing.
-pub fn check(old: &TopicSettings, new: &TopicSettings, retention: Retention) -> Result<(), Refusal> {
+/// Refuses the settings that differ from `old`, and that Kafka doesn't know or whose effect is missing. `log_bytes` is the size limit
+/// that applies to the topic.
+pub fn check(old: &TopicSettings, new: &TopicSettings, log_bytes: Option<u64>) -> Result<(), Refusal> {
     for (name, value) in new.iter().filter(|(name, value)| old.get(*name) != Some(value)) {
         check_value(name, value)?;
         // All topics share the log's size, and only an age gives a topic its own rule.
-        let is_shared = retention.bytes().is_some_and(|bytes| bytes.to_string() != *value);
+        let is_shared = log_bytes.is_some_and(|bytes| bytes.to_string() != *value);
         if name == RETENTION_BYTES && is_shared && wanted_age_ns(new).is_none() {
             return Err(Code::InvalidConfig
                 .because("all topics share the log's retention.bytes; also set retention.ms"));
