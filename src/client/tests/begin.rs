@@ -218,21 +218,21 @@ fn count_wakes(consumer: &mut Consumer, mut wait: impl FnMut(&mut Consumer)) -> 
 
 #[test]
 fn program_sleeps_until_the_next_attempt() {
-    let cluster = FakeCluster::start(1);
-    // Each entry can arrive by itself, and wake the program.
-    fill(&cluster, 6, 300);
-    let mut consumer = open(&cluster).unwrap();
-    let mut most = 0;
-    for _ in 0..3 {
-        most = most.max(count_wakes(&mut consumer, |consumer| wait(&mut [consumer], TIMEOUT).unwrap()));
-        consumer.fail("the database is down").unwrap();
-        most = most.max(count_wakes(&mut consumer, |consumer| {
-            if !arm(consumer).unwrap() {
-                assert!(wait_until_readable(consumer));
-            }
-        }));
+    let with_wait: fn(&mut Consumer) = |consumer| wait(&mut [consumer], TIMEOUT).unwrap();
+    let with_descriptor: fn(&mut Consumer) =
+        |consumer| assert!(arm(consumer).unwrap() || wait_until_readable(consumer));
+    for sleep in [with_wait, with_descriptor] {
+        let cluster = FakeCluster::start(1);
+        // Each entry can arrive by itself, and wake the program.
+        fill(&cluster, 6, 300);
+        let mut consumer = open(&cluster).unwrap();
+        // Heartbeats wake it about three times a second, so the test ends after the pause of 1 s.
+        for _ in 0..3 {
+            let wakes = count_wakes(&mut consumer, sleep);
+            assert!(wakes < 30, "{wakes}");
+            consumer.fail("the database is down").unwrap();
+        }
     }
-    assert!(most < 30, "{most}");
 }
 
 /// An event loop that knows nothing but descriptors. False: the limit is over.
