@@ -420,18 +420,23 @@ fn leader_changes_are_logged_with_reason() {
 #[test]
 fn repeated_pauses_raise_the_detection_time() {
     let mut cluster = start_with_interval(false, Duration::from_millis(50));
-    let raised = |cluster: &Cluster| -> Vec<u64> {
+    let values = |cluster: &Cluster, counter: &str| -> Vec<u64> {
         let rows = cluster.statuses(&cluster.ids()).unwrap();
         let counters = rows.iter().flat_map(|row| &row.counters);
-        let raised = counters.filter(|(name, _)| name == "batcher_raised_detection_ms");
-        raised.map(|(_, value)| *value).collect()
+        counters.filter(|(name, _)| name == counter).map(|(_, value)| *value).collect()
     };
-    for _ in 0..2 {
+    let raised = |cluster: &Cluster| values(cluster, "batcher_raised_detection_ms");
+    for pauses in 1..=2 {
         let (leader, _) = cluster.leader(TIMEOUT).unwrap();
         cluster.node(leader).freeze();
         cluster.leader_among(&cluster.others(leader), TIMEOUT).unwrap();
         cluster.node(leader).resume();
         cluster.wait_caught_up(TIMEOUT).unwrap();
+        // The new leader must hear from the old one before it is frozen itself.
+        let has_counted = |cluster: &Cluster| {
+            Ok(values(cluster, "batcher_false_elections").iter().all(|count| *count >= pauses).then_some(()))
+        };
+        cluster.until("a false election on every node", TIMEOUT, has_counted).unwrap();
     }
     let all = |cluster: &Cluster| Ok((raised(cluster) == [400; 3]).then_some(()));
     cluster.until("a raised detection time on every node", TIMEOUT, all).unwrap();
