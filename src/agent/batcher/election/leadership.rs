@@ -143,7 +143,10 @@ impl<C: Clock> Batcher<C> {
         let silent_ns = self.cx.now_ns.saturating_sub(peer.last_message_ns);
         if peer.link.is_none() && peer.dial_error.is_some_and(DialError::is_connection_refused) {
             LossCause::certain(format!("node {leader} is down"))
-        } else if silent_ns >= self.cx.settings.election.election_timeout_ns() {
+        } else if silent_ns >= self.cx.settings.election.election_timeout_ns()
+            // This node's own timer has fired. Not each message of the leader restarts it.
+            || self.cx.raft.role() == Role::PreCandidate
+        {
             let reason = format!("no heartbeat for {} ms", silent_ns / NS_PER_MS);
             LossCause { reason, may_be_alive: self.members.is_linked(peer) }
         } else if self.cx.raft.role() == Role::Candidate {
