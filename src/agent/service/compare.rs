@@ -100,7 +100,9 @@ impl ServiceRunner {
             destinations.replies = running.replies.encode();
         }
         if comparison.is_stored() && !comparison.is_by_hash {
-            let header = OwnSnapshotHeader { id, next_index, chain: entry.chain(), next_offset, next_output };
+            let chain = entry.chain();
+            let header =
+                OwnSnapshotHeader { id, next_index, chain, next_offset, next_output, is_reference: false };
             destinations.file = Some((Arc::clone(&self.own.files), header));
             self.own.add(next_index);
             self.rings.progress.set_oldest_file(self.own.oldest());

@@ -6,7 +6,7 @@
 use std::io::{self, Read, Write};
 
 use super::feed::Cursor;
-use super::own_snapshots::{Checksum, OwnSnapshotHeader};
+use super::own_snapshots::{Checksum, OwnSnapshotHeader, State};
 use super::replies::StoredReplies;
 use super::rings::{Phase, ServiceAssignment, Wanted};
 use super::snapshot::StateReader;
@@ -15,6 +15,7 @@ use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::entry::Proof;
 
 /// Where a loaded state continues.
+#[derive(Clone, Copy)]
 struct Start {
     next_index: LogIndex,
     next_offset: Offset,
@@ -73,15 +74,15 @@ impl ServiceRunner {
             return Ok(0);
         };
         let ServiceAssignment { id, saved, proof, next_offset, .. } = assignment;
-        let own = self.open_own_snapshot(&assignment, wait)?;
-        let mut start = own.as_ref().map_or(
-            Start { next_index: saved.next_index, next_offset, next_output: Sequence(1) },
-            |(OwnSnapshotHeader { next_index, next_offset, next_output, .. }, _)| Start {
-                next_index: *next_index,
-                next_offset: *next_offset,
-                next_output: *next_output,
-            },
-        );
+        let (mut start, state) = match self.open_own_snapshot(&assignment, wait)? {
+            Some((OwnSnapshotHeader { next_index, next_offset, next_output, .. }, state)) => {
+                (Start { next_index, next_offset, next_output }, state)
+            }
+            None => (
+                Start { next_index: saved.next_index, next_offset, next_output: Sequence(1) },
+                State::InLog(saved),
+            ),
+        };
         let was_outvoted = self.outvoted_at.take().is_some();
         let tests_format = was_outvoted && self.voting.was_by_bytes;
         self.voting.repaired_at = was_outvoted.then_some(start.next_offset);
@@ -94,19 +95,29 @@ impl ServiceRunner {
         let defect = |text: String| defect(kind, node, offset.next(), &text);
         let not_loaded = |text| defect(format!("cannot load the saved state: {text}"));
         let mut machine = guard(|| (self.plan.create)()).map_err(defect)?;
+        let needs_reference = proof != Proof::NotCompared
+            && self.own.find_valid(saved.next_index).is_none()
+            && guard(|| machine.hash()).is_ok_and(|hash| hash.is_none());
         let mut replies = StoredReplies::default();
-        if let Some((_, mut state)) = own {
-            replies = load_state(proof, &mut state, |state| machine.load(state)).map_err(not_loaded)?;
-            tracing::info!("the {noun} has loaded this node's own snapshot at offset {offset}");
-        } else if saved.first_part > LogIndex::ZERO {
-            let state = StateReader::new(&mut self.feed, &assignment, &self.control, wait);
-            let mut state = Checked { state, checksum: tests_format.then(Checksum::default) };
-            let loaded = load_state(proof, &mut state, |state| machine.load(state));
-            let checksum = state.finish_checksum();
-            start.next_output = state.state.finish()?.next_output;
-            replies = loaded.map_err(not_loaded)?;
-            checksum.into_iter().for_each(|checksum| self.test_format(&machine, &replies, checksum));
-            tracing::info!("the {noun} has loaded its state at offset {offset}");
+        match state {
+            State::InFile(mut state) => {
+                replies = load_state(proof, &mut state, |state| machine.load(state)).map_err(not_loaded)?;
+                tracing::info!("the {noun} has loaded this node's own snapshot at offset {offset}");
+            }
+            State::InLog(saved) if saved.first_part > LogIndex::ZERO => {
+                let state = StateReader::new(&mut self.feed, saved, assignment.valid_at, &self.control, wait);
+                let mut state = Checked { state, checksum: tests_format.then(Checksum::default) };
+                let loaded = load_state(proof, &mut state, |state| machine.load(state));
+                let checksum = state.finish_checksum();
+                start.next_output = state.state.finish()?.next_output;
+                replies = loaded.map_err(not_loaded)?;
+                checksum.into_iter().for_each(|checksum| self.test_format(&machine, &replies, checksum));
+                tracing::info!("the {noun} has loaded its state at offset {offset}");
+            }
+            State::InLog(_) => {}
+        }
+        if needs_reference {
+            self.write_reference(&assignment, start, wait)?;
         }
 
         self.kept.restart(start.next_output);
@@ -124,12 +135,35 @@ impl ServiceRunner {
         Ok(1)
     }
 
+    /// Without the reference, a restart before the node's first copy could load the unproven state of another node.
+    fn write_reference(
+        &mut self,
+        assignment: &ServiceAssignment,
+        Start { next_index, next_offset, next_output }: Start,
+        wait: &mut dyn FnMut(),
+    ) -> Result<(), End> {
+        let chain = self.read_chain_before(next_index, wait)?;
+        let header = OwnSnapshotHeader {
+            id: assignment.id,
+            next_index,
+            chain,
+            next_offset,
+            next_output,
+            is_reference: true,
+        };
+        if let Err(error) = self.own.write_reference(header, assignment.saved) {
+            tracing::error!("cannot write this node's own snapshot of the service: {error}");
+        }
+        self.rings.progress.set_oldest_file(self.own.oldest());
+        Ok(())
+    }
+
     /// `None`: the service starts from the log's snapshot.
     fn open_own_snapshot(
         &mut self,
         assignment: &ServiceAssignment,
         wait: &mut dyn FnMut(),
-    ) -> Result<Option<(OwnSnapshotHeader, impl Read + use<>)>, End> {
+    ) -> Result<Option<(OwnSnapshotHeader, State)>, End> {
         let log_start = self.log_start.max(assignment.log_start);
         while let Some(index) = self.own.find_valid(assignment.saved.next_index)
             && assignment.proof == Proof::Unproven

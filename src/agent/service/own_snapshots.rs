@@ -4,6 +4,8 @@
 //! that of a wrong node. So each node keeps its own copy, and restarts from that. Such a file is never sent, repaired or backed up: without
 //! it, the node loads the log's snapshot.
 //!
+//! Before its first copy, a node has a *reference* instead. That names the snapshot in the log from which its state has begun.
+//!
 //! A file counts once the log has a valid snapshot that is at least as new, because the outputs before it are then in the log. A node keeps
 //! the newest file that counts, and the newest one that doesn't yet.
 
@@ -19,6 +21,7 @@ use twox_hash::XxHash3_64;
 use crate::base::bytes::ByteReader;
 use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::layout;
+use crate::stream::SavedState;
 
 const CHECKSUM_BYTES: u64 = 8;
 
@@ -33,6 +36,8 @@ layout! {
         pub chain: u64;
         pub next_offset: Offset, from 1;
         pub next_output: Sequence, from 1;
+        /// 1: a `SavedState` follows in place of the state. It names a snapshot in the log, or the empty state.
+        pub is_reference: bool;
     }
 }
 
@@ -176,6 +181,12 @@ impl NewFile {
     }
 }
 
+/// Where the bytes of a state are.
+pub(super) enum State {
+    InFile(Box<dyn Read>),
+    InLog(SavedState),
+}
+
 /// The files that this node has.
 pub(super) struct OwnSnapshots {
     pub(super) files: Arc<dyn SnapshotFiles>,
@@ -205,6 +216,17 @@ impl OwnSnapshots {
         }
     }
 
+    pub(super) fn write_reference(&mut self, header: OwnSnapshotHeader, saved: SavedState) -> io::Result<()> {
+        assert!(
+            header.is_reference && header.next_index == saved.next_index,
+            "the header is that of `saved`"
+        );
+        self.add(saved.next_index);
+        let mut file = NewFile::create(Arc::clone(&self.files), header);
+        file.add(&saved.encode());
+        file.finish(true).inspect_err(|_| self.remove_if(|index| index == saved.next_index))
+    }
+
     /// The newest file that counts, if the log's snapshot lacks the entries from `valid` on.
     pub(super) fn find_valid(&self, valid: LogIndex) -> Option<LogIndex> {
         self.known.iter().copied().rfind(|index| *index <= valid)
@@ -221,8 +243,8 @@ impl OwnSnapshots {
         self.known.retain(|index| !is_removed(*index) || self.files.remove(*index).is_err());
     }
 
-    /// Verifies a file. Returns its header, and the snapshot in it.
-    pub(super) fn open(&self, next_index: LogIndex) -> io::Result<(OwnSnapshotHeader, impl Read + use<>)> {
+    /// Verifies a file. Returns its header, and the state in it.
+    pub(super) fn open(&self, next_index: LogIndex) -> io::Result<(OwnSnapshotHeader, State)> {
         let damaged = || io::Error::other("its checksum is wrong");
         let (mut file, bytes) = self.files.open(next_index)?;
         let covered_bytes = bytes.checked_sub(CHECKSUM_BYTES).ok_or_else(damaged)?;
@@ -238,7 +260,13 @@ impl OwnSnapshots {
         let mut file = file.take(covered_bytes);
         let mut header = [0; OwnSnapshotHeader::BYTES];
         file.read_exact(&mut header)?;
-        Ok((OwnSnapshotHeader::parse(&mut ByteReader::new(&header)).map_err(|_| damaged())?, file))
+        let header = OwnSnapshotHeader::parse(&mut ByteReader::new(&header)).map_err(|_| damaged())?;
+        if !header.is_reference {
+            return Ok((header, State::InFile(Box::new(file))));
+        }
+        let mut saved = [0; SavedState::BYTES];
+        file.read_exact(&mut saved)?;
+        Ok((header, State::InLog(SavedState::parse(&mut ByteReader::new(&saved)).map_err(|_| damaged())?)))
     }
 }
 
@@ -246,7 +274,7 @@ impl OwnSnapshots {
 mod tests {
     use super::{
         Arc, LogIndex, NewFile, Offset, OwnSnapshotHeader, OwnSnapshots, ProducerId, Sequence,
-        SnapshotDirectory, fs, io,
+        SnapshotDirectory, State, fs, io,
     };
 
     #[test]
@@ -261,6 +289,7 @@ mod tests {
                 chain: 7,
                 next_offset: Offset(1),
                 next_output: Sequence(1),
+                is_reference: false,
             };
             let mut file = NewFile::create(files.clone(), header);
             file.add(b"state");
@@ -269,7 +298,9 @@ mod tests {
         let mut own = OwnSnapshots::list(files.clone()).unwrap();
         own.prune(LogIndex(25), LogIndex(1));
         assert_eq!(OwnSnapshots::list(files.clone()).unwrap().known, [LogIndex(20), LogIndex(40)]);
-        let (header, state) = own.open(own.find_valid(LogIndex(39)).unwrap()).unwrap();
+        let (header, State::InFile(state)) = own.open(own.find_valid(LogIndex(39)).unwrap()).unwrap() else {
+            panic!("the file has a state");
+        };
         assert_eq!((header.next_index.0, io::read_to_string(state).unwrap()), (20, "state".to_owned()));
 
         let path = files.path(Some(LogIndex(40)));

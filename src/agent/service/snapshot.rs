@@ -15,12 +15,13 @@ use parking_lot::Mutex;
 
 use super::feed::{Cursor, Feed};
 use super::own_snapshots::{Checksum, NewFile, OwnSnapshotHeader, SnapshotFiles};
-use super::rings::{SavePiece, ServiceAssignment, Wanted};
+use super::rings::{SavePiece, Wanted};
 use super::{End, Machine, Marker, RunSave, ServiceLimits, WriteState, guard, shorten};
 use crate::agent::rings::control::Control;
 use crate::agent::rings::ring::WakeHandle;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{Entry, STATE_PART_BYTES_MAX, StatePart};
+use crate::stream::SavedState;
 
 /// The part of a snapshot that the program is reading.
 struct CurrentPart {
@@ -49,11 +50,11 @@ pub(super) struct StateReader<'a> {
 impl<'a> StateReader<'a> {
     pub(super) fn new(
         feed: &'a mut Feed,
-        assignment: &ServiceAssignment,
+        saved: SavedState,
+        valid_at: LogIndex,
         control: &'a Control,
         wait: &'a mut dyn FnMut(),
     ) -> Self {
-        let ServiceAssignment { saved, valid_at, .. } = *assignment;
         let cursor = Cursor::new(Wanted::StateParts, saved.first_part);
         let state_bytes = saved.bytes;
         let first = None;

@@ -112,12 +112,27 @@ fn unstable_bytes_restart_from_own_files() {
 }
 
 #[test]
+fn node_keeps_its_state_before_its_first_file() {
+    let unstable = || Program { has_unstable_bytes: true, ..quiet() };
+    let mut nodes =
+        Nodes::start_programs("", |at| Program { ignored: (at < 2).then_some("100"), ..unstable() });
+    nodes.client().transfer_leadership(1).unwrap();
+    nodes.programs[2].panics.store(true, Ordering::Relaxed);
+    let offset = nodes.publish(&["100"]);
+    nodes.wait_for_service(2, "stopped");
+    assert_eq!(nodes.take_snapshot(&[]), json!({ "offset": 1, "agreed": [] }));
+    wait_for("the snapshot on node 3", || (nodes.status(2)["service"]["saved_offset"] == 1).then_some(()));
+    nodes.start_program(2, Some("sum"), unstable());
+    assert_eq!(nodes.list_sums(offset), ["0", "0", "100"]);
+}
+
+#[test]
 fn node_without_service_removes_its_files() {
     let mut nodes = Nodes::start(1, "");
     nodes.publish(&["1"]);
     assert_eq!(nodes.take_snapshot(&[]), json!({ "offset": 2, "agreed": [1] }));
     let files = nodes.data_dir(0).join("snapshots");
-    assert_eq!(fs::read_dir(&files).unwrap().count(), 1);
+    wait_for("one file", || (fs::read_dir(&files).unwrap().count() == 1).then_some(()));
     nodes.start_as(0, Some("sum"));
     assert_eq!(nodes.ask(0, "", Some(2)).unwrap(), "1");
     assert_eq!(nodes.count(|it| &it.applied), 0);
