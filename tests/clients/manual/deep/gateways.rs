@@ -52,6 +52,7 @@ fn http() {
     terminal.run("/v1/timers").expect_part("o17");
     terminal.run("-X DELETE");
     assert!(!terminal.shell("tercet timer list").text().contains("o17"));
+    terminal.run("/call").expect_text("-40");
     terminal.assert_all_used_except(&[]);
 }
 
