@@ -19,13 +19,16 @@ use super::keep_filter::Removal;
 use super::step::{FILES_MAX, Step, Stop, Syncing};
 use super::{Archive, ArchiveError};
 use crate::base::ids::LogIndex;
-use crate::entry::{ERASURES_MAX, Span};
+use crate::entry::{DELETIONS_MAX, ERASURES_MAX, Span};
 use crate::log::Disk;
 
 /// How many erasures the rules remember. All members have the same values.
 #[derive(Clone, Copy, Debug)]
 pub struct ErasureLimits {
+    /// From this number on, each new record replaces the oldest one, if all members are clean of that.
     pub records_max: usize,
+    /// A deleted topic needs fewer records than this. Other erasures have room for `records_max` more.
+    pub deletions_max: usize,
     /// The newest records stay even if they concern no kept event, so that users can ask whether the last copy is gone.
     pub recent: usize,
     /// A member that reports a clean index is, after a restart, still clean of all but this many erasures up to that index.
@@ -34,7 +37,7 @@ pub struct ErasureLimits {
 
 impl Default for ErasureLimits {
     fn default() -> Self {
-        Self { records_max: ERASURES_MAX, recent: 1024, lag: 4096 }
+        Self { records_max: ERASURES_MAX, deletions_max: DELETIONS_MAX, recent: 1024, lag: 4096 }
     }
 }
 

@@ -28,7 +28,7 @@ const LIMITS: ArchiveLimits = ArchiveLimits {
     merged_bytes: 1 << 20,
     step_bytes: 1,
     scrub_pause_ns: 0,
-    erasures: ErasureLimits { records_max: 8, recent: 1, lag: 4 },
+    erasures: ErasureLimits { records_max: 8, deletions_max: 0, recent: 1, lag: 4 },
 };
 const MERGING: ArchiveLimits = ArchiveLimits { merge_count: 4, ..LIMITS };
 

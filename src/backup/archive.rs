@@ -15,8 +15,9 @@ use crate::archive::{ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archive
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::checksum::crc32;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::base::limits::ENTRY_BYTES_MAX;
-use crate::entry::{ArchiveRules, Configuration, EntryKind, EntryView, LogHistory, RestoreRule, Span};
+use crate::entry::{
+    ArchiveRules, CONFIGURATION_BYTES_MAX, Configuration, EntryKind, EntryView, LogHistory, RestoreRule, Span,
+};
 use crate::log::layout::{RULES_NAME, group_dir};
 use crate::log::{Checkpoint, Disk, DiskFile, Identity, LogError};
 use crate::node::{GROUP, NodeFailure};
@@ -244,7 +245,7 @@ pub(super) fn read_backup_rules(
     if !disk.exists(&path)? {
         return Ok(None);
     }
-    let bytes = disk.read_file(&path, ENTRY_BYTES_MAX as u64)?;
+    let bytes = disk.read_file(&path, CONFIGURATION_BYTES_MAX as u64)?;
     let rules = bytes.split_last_chunk().filter(|(rules, crc)| crc32(rules) == u32::from_le_bytes(**crc));
     let rules = rules.and_then(|(rules, _)| ArchiveRules::parse(&mut ByteReader::new(rules)).ok());
     rules

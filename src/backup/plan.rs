@@ -18,11 +18,11 @@ use super::service_needs::ServiceNeeds;
 use crate::archive::Archive;
 use crate::base::checksum::fold64;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
-use crate::base::limits::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN};
+use crate::base::limits::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, ENTRY_BYTES_MAX};
 use crate::base::units::counted;
 use crate::entry::{
-    CHOSEN_OFFSET_MAX, Configuration, Entry, EntryKind, FOREVER_NS, JUMPS_SINCE, Jump, RestoreRule,
-    SealContext, encode_configuration, offset_at_time,
+    CHOSEN_OFFSET_MAX, Configuration, ERASURES_MAX, Entry, EntryKind, FOREVER_NS, JUMPS_SINCE, Jump,
+    RestoreRule, SealContext, encode_configuration, offset_at_time,
 };
 use crate::log::{self, Checkpoint, Disk, DiskErrorKind, Identity, IdentityError, LogError};
 use crate::node::NodeFailure;
@@ -128,7 +128,7 @@ pub fn plan_restore<D: Disk + Clone>(
     let has_old_voter = new_voters().any(|node| old.is_voter(node));
     let promoted = new_voters().find(|node| has_old_voter && old.is_standby(*node));
 
-    let mut configuration = continue_configuration(old, wanted, options.version_max);
+    let mut configuration = continue_configuration(old.clone(), wanted, options.version_max);
     configuration.archive = Arc::new(chosen.rules);
     // The rule of an earlier restore can still be in force. It is not the operator's own rule.
     let earlier =
@@ -141,7 +141,7 @@ pub fn plan_restore<D: Disk + Clone>(
     if let Some(next) = options.next_offset {
         add_jump(&mut configuration, &point, next, read.end)?;
     }
-    let first_entry = seal_with_new_id(&mut configuration, &point)?;
+    let first_entry = seal_with_new_id(&mut configuration, &old, &point)?;
     Ok(RestorePlan {
         last: point,
         last_events,
@@ -211,6 +211,7 @@ fn add_jump(
 /// other entries, or have used other options, don't form one cluster.
 fn seal_with_new_id(
     configuration: &mut Configuration,
+    previous: &Configuration,
     Point { header, chain }: &Point,
 ) -> Result<Entry, NodeFailure> {
     let context = SealContext {
@@ -222,8 +223,14 @@ fn seal_with_new_id(
         timestamp_unix_ns: header.timestamp_unix_ns,
     };
     let encode = |configuration: &Configuration| {
-        encode_configuration(&context, configuration)
-            .map_err(|error| NodeFailure::Unusable(format!("the settings cannot be used: {error}")))
+        let entry = encode_configuration(&context, &configuration.shorten_after(previous))
+            .map_err(|error| NodeFailure::Unusable(format!("the settings cannot be used: {error}")))?;
+        if entry.len_bytes() > ENTRY_BYTES_MAX {
+            return Err(NodeFailure::Unusable(format!(
+                "more than {ERASURES_MAX} erasures follow the restored point; use a later point, or an earlier backup"
+            )));
+        }
+        Ok(entry)
     };
     let wanted = configuration.cluster_id.0;
     let high = fold64((wanted >> 64) as u64, encode(configuration)?.chain());

@@ -195,8 +195,9 @@ fn restart_rules(rules: &ArchiveRules, Place { index, next_offset, .. }: Place) 
     // An erasure never covers the events of the new cluster.
     for erasure in &mut rules.erasures {
         erasure.before = erasure.before.min(next_offset);
-        erasure.since = index;
+        erasure.since = erasure.since.min(index);
     }
+    rules.older_before = rules.older_before.min(next_offset);
     // The input can have later rules than the restored point. The new files are written under the rules of `index`. See `History` for the
     // meaning of these indexes.
     if let Some(History { stopped, given_up, forgotten, shortened, unchecked }) = &mut rules.history {

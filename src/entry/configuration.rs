@@ -26,7 +26,7 @@ use super::log_history::{JUMPS_SINCE, LogHistory};
 use super::names::{decode_name, validate_name};
 use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation, LogIndex, NodeId};
+use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation, LogIndex, NodeId, Offset};
 use crate::base::layout::layout;
 use crate::base::limits::{CLUSTER_VERSION_MAX, IDS_MAX, NODES_MAX};
 use crate::base::settings::Durability;
@@ -324,6 +324,7 @@ impl Configuration {
         }
         if self.entry_version() >= ENTRY_VERSION_OF_CLUSTER {
             out.put_u16(self.archive.inherited);
+            out.put_u64(self.archive.older_before.0);
             self.history.encode(out);
             out.put_u8(self.restore_rule.is_some().into());
             out.extend(self.restore_rule.iter().flat_map(RestoreRule::encode));
@@ -355,6 +356,7 @@ impl Configuration {
             (version >= ENTRY_VERSION_ARCHIVE).then(|| ArchiveRules::parse(&mut reader)).transpose()?;
         let has_history = version >= ENTRY_VERSION_OF_CLUSTER;
         let inherited = if has_history { reader.u16()? } else { 0 };
+        let older_before = Offset(if has_history { reader.u64()? } else { 0 });
         let history = has_history.then(|| LogHistory::parse(&mut reader)).transpose()?;
         let restore_rule = match has_history.then(|| reader.u8()).transpose()? {
             None | Some(0) => None,
@@ -397,7 +399,7 @@ impl Configuration {
             learners,
             standbys,
             addresses,
-            archive: Arc::new(ArchiveRules { inherited, ..archive.unwrap_or_default() }),
+            archive: Arc::new(ArchiveRules { inherited, older_before, ..archive.unwrap_or_default() }),
             history: Arc::new(history.unwrap_or_default()),
             restore_rule,
         };

@@ -82,6 +82,11 @@ pub enum EntryKind {
 }
 
 impl EntryKind {
+    /// Only a checkpoint has a configuration above [`ENTRY_BYTES_MAX`].
+    pub(super) const fn bytes_max(self) -> usize {
+        if matches!(self, Self::Configuration) { super::CONFIGURATION_BYTES_MAX } else { ENTRY_BYTES_MAX }
+    }
+
     pub const fn code(self) -> u8 {
         self as u8
     }
@@ -221,10 +226,11 @@ impl EntryHeader {
 
     pub(super) fn check(&self) -> Result<(), EntryError> {
         let total = self.total_bytes as usize;
-        if total > ENTRY_BYTES_MAX {
-            return Err(EntryError::TooLarge { what: "an entry", bytes: total, limit: ENTRY_BYTES_MAX });
+        let limit = self.kind.bytes_max();
+        if total > limit {
+            return Err(EntryError::TooLarge { what: "an entry", bytes: total, limit });
         }
-        if self.body_bytes as usize > ENTRY_BYTES_MAX || total != self.end_of_body() + TRAILER_BYTES {
+        if self.body_bytes as usize > limit || total != self.end_of_body() + TRAILER_BYTES {
             return Err(EntryError::Malformed("the sizes of entry and body contradict each other"));
         }
 

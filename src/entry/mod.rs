@@ -20,6 +20,7 @@
 
 mod advance;
 mod archive;
+mod attribute_filter;
 mod attributes;
 mod batch;
 mod binding;
@@ -50,9 +51,11 @@ pub use advance::{
     AdvanceItem, ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionDetails, PositionsView,
 };
 pub use archive::{
-    ArchiveRules, DEAD_LETTERS_PATTERN, ERASURES_MAX, Erasure, FOREVER_NS, History, KEEP_RULES_MAX, KeepRule,
-    Keeping, LOST_SPANS_MAX, NEVER, Passing, REMNANT_NS, STOPS_MAX, Span, Stop, Stored, is_keep_pattern,
+    ArchiveRules, CONFIGURATION_BYTES_MAX, DEAD_LETTERS_PATTERN, DELETIONS_MAX, ERASURES_MAX, Erasure,
+    FOREVER_NS, History, KEEP_RULES_MAX, KeepRule, Keeping, LOST_SPANS_MAX, NEVER, Passing, REMNANT_NS,
+    STOPS_MAX, Span, Stop, Stored, is_keep_pattern,
 };
+pub use attribute_filter::AttributeFilter;
 pub use attributes::{
     Attributes, AttributesView, ID_ATTRIBUTE, INPUT_ATTRIBUTE, SUM_ATTRIBUTE, WRITES_ATTRIBUTE, check_id,
 };

@@ -17,7 +17,6 @@ use super::view::EntryView;
 use crate::base::bytes::ByteWriter;
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset, ProducerId, Term};
-use crate::base::limits::ENTRY_BYTES_MAX;
 
 /// The fields of an entry that depend on its place in the log.
 ///
@@ -75,7 +74,7 @@ fn finish_version(
     assert!(buffer.len() >= EntryHeader::BYTES, "the buffer must start with space for the header");
     let body_bytes = buffer.len() - EntryHeader::BYTES;
     let total_bytes = EntryHeader::BYTES + pad8(body_bytes) + TRAILER_BYTES;
-    assert!(total_bytes <= ENTRY_BYTES_MAX, "an entry must not exceed its limit");
+    assert!(total_bytes <= kind.bytes_max(), "an entry must not exceed its limit");
     buffer.resize(total_bytes - TRAILER_BYTES, 0);
     let mut header = EntryHeader {
         kind,

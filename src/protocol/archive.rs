@@ -118,7 +118,7 @@ pub enum ArchiveQuestion<'a> {
     Passing { consumer: &'a str, partitions: u64 },
     /// The consumers that may read a topic, with names after `after`. The reply is the message `consumers`.
     Consumers { topic: &'a str, after: &'a str },
-    /// Whether an erasure matches this event. It is for the command of release 0.5, if it gets the rules without their erasures. Only the leader answers.
+    /// Whether an erasure matches this event. Only the leader answers.
     Erased { topic: &'a str, offset: Offset, has_key: bool, key: &'a [u8] },
     /// The offset before which the archived events have this age, by the log's time. Only the leader answers.
     Aged { age_ns: u64 },
@@ -126,6 +126,8 @@ pub enum ArchiveQuestion<'a> {
     ClockStep { unix_ns: u64 },
     /// What this client may do with a topic. A gateway asks that before it changes a rule for the client.
     Permissions { topic: &'a str },
+    /// The encoded rules from this byte on. Unlike `State`, they have all erasures.
+    Rules { position: u32 },
 }
 
 wire_choice!(ArchiveQuestion<'a> {
@@ -140,6 +142,7 @@ wire_choice!(ArchiveQuestion<'a> {
     9 => Aged { age_ns },
     10 => ClockStep { unix_ns },
     11 => Permissions { topic: name(TEXT_BYTES_MAX) },
+    13 => Rules { position },
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -182,7 +185,7 @@ pub enum ArchiveAnswer {
         /// `log.retention_age` of the cluster. The largest number stands for no limit.
         retention_age_ns: u64,
         members: Vec<MemberArchive>,
-        /// The encoded rules, without those that the client may not read.
+        /// The encoded rules, without those that the client may not read, and with only the newest erasures.
         rules: Vec<u8>,
     },
     Start {
@@ -225,6 +228,11 @@ pub enum ArchiveAnswer {
     Lost {
         skipped: Span,
     },
+    Rules {
+        index: LogIndex,
+        is_last: bool,
+        bytes: Vec<u8>,
+    },
 }
 
 wire_choice!(ArchiveAnswer {
@@ -239,6 +247,7 @@ wire_choice!(ArchiveAnswer {
     10 => ClockStep { offset, from_unix_ns, to_unix_ns },
     11 => Permissions { permissions },
     12 => Lost { skipped },
+    13 => Rules { index, is_last, bytes: bytes(BYTES_MAX) },
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -249,12 +258,15 @@ pub enum ArchiveChange<'a> {
     Erase { topic_crc: u32, selector: [u64; 2] },
     /// Gives up the events that no member has.
     AcceptLoss {},
+    /// Erases a topic's events before this offset. So a repeated or late request spares a new topic with that name.
+    DeleteTopic { topic: &'a str, before: Offset },
 }
 
 wire_choice!(ArchiveChange<'a> {
     1 => Keep { pattern: name(TEXT_BYTES_MAX), age_ns, may_delete },
     2 => Erase { topic_crc, selector },
     3 => AcceptLoss {},
+    4 => DeleteTopic { topic: name(TEXT_BYTES_MAX), before },
 });
 
 /// Names the events of an erasure without storing their topic or key.
@@ -270,4 +282,9 @@ impl ArchiveChange<'_> {
         let number = u128::from_le_bytes(selector);
         Self::Erase { topic_crc, selector: [number as u64, (number >> 64) as u64] }
     }
+}
+
+/// The selector in the request for an erasure.
+pub fn join_selector([low, high]: [u64; 2]) -> [u8; 16] {
+    (u128::from(high) << 64 | u128::from(low)).to_le_bytes()
 }

@@ -7,7 +7,7 @@
 //! bindings, no count of crashes, and no entries with more than 64 events. All other messages have the same bytes in both protocols. The
 //! next release empties this file (see `CONTRIBUTING.md`).
 
-use super::archive::ArchiveAnswer;
+use super::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
 use super::client::{
     ADDRESS_BYTES_MAX, AckKind, Advance, ClientMessage, ConsumerOpened, FILTER_BYTES_MAX, IdsChange, Opening,
     ProducerOpened, PublishErrorCode, ReadKind, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom,
@@ -175,7 +175,7 @@ impl<'a> Request<'a> {
                 let start = Start { subscription, from, credit_bytes, filter };
                 match mode {
                     SubscribeMode::Complete => Self::Subscribe(start),
-                    SubscribeMode::Stored { passing } => {
+                    SubscribeMode::Stored { passing } | SubscribeMode::Selected { passing, .. } => {
                         Self::SubscribeStored { start, passing, passes_timers: matches!(filter, "" | "*") }
                     }
                     SubscribeMode::Keys { prefix } => Self::SubscribeKeys { start, prefix },
@@ -342,6 +342,10 @@ impl Protocol {
                 opening: Opening::Rewind { .. } | Opening::Rebind { .. }, ..
             } => "retries, and changes of a consumer's topics or state,",
             ClientMessage::Call { .. } => "calls",
+            ClientMessage::AskArchive { question: ArchiveQuestion::Rules { .. }, .. }
+            | ClientMessage::ChangeArchive { change: ArchiveChange::DeleteTopic { .. }, .. } => {
+                "deletions of topics"
+            }
             ClientMessage::PublishPart { .. } => "consecutive offsets",
             ClientMessage::CompareStates { .. } => "comparisons and snapshots on request",
             ClientMessage::Advance(advance) if usize::from(advance.event_count) > BATCH_EVENTS_MAX => {

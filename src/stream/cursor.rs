@@ -3,7 +3,9 @@
 //! Matching changes nothing. The caller moves the position with [`Cursor::advance_to`].
 
 use crate::base::ids::Offset;
-use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventView, Events, KEY_ATTRIBUTE};
+use crate::entry::{
+    AttributeFilter, EntryError, EntryHeader, EntryKind, EntryView, EventView, Events, KEY_ATTRIBUTE,
+};
 
 use super::topics::TopicFilter;
 
@@ -17,17 +19,23 @@ pub struct Cursor {
     filter: TopicFilter,
     /// The attribute `key` of a matching event begins with this prefix. Empty: the key doesn't matter.
     key_prefix: Box<[u8]>,
+    attribute: Option<AttributeFilter>,
 }
 
 impl Cursor {
     /// Creates a cursor that starts at `next_offset`. Offset 0 means 1, the first offset.
     pub fn new(next_offset: Offset, filter: TopicFilter) -> Self {
-        Self { next_offset: next_offset.max(Offset(1)), filter, key_prefix: Box::default() }
+        Self { next_offset: next_offset.max(Offset(1)), filter, key_prefix: Box::default(), attribute: None }
     }
 
     #[must_use]
     pub fn with_key_prefix(self, prefix: &[u8]) -> Self {
         Self { key_prefix: prefix.into(), ..self }
+    }
+
+    #[must_use]
+    pub fn with_attribute(self, attribute: Option<AttributeFilter>) -> Self {
+        Self { attribute, ..self }
     }
 
     pub const fn next_offset(&self) -> Offset {
@@ -84,6 +92,7 @@ impl<'e> Iterator for Matches<'_, 'e> {
             *offset >= cursor.next_offset
                 && cursor.filter.selects(event.topic)
                 && (prefix.is_empty() || has_key())
+                && cursor.attribute.as_ref().is_none_or(|filter| filter.selects(event.attributes))
         };
         events.as_mut()?.find(wanted)
     }

@@ -11,7 +11,7 @@ use super::subscription::Subscription;
 use crate::agent::rings::archive_rules::CommittedRules;
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::base::net::Net;
-use crate::entry::{LogHistory, Passing, Stored, explain_loss};
+use crate::entry::{AttributeFilter, LogHistory, Passing, Stored, explain_loss};
 use crate::protocol::client::{
     ServerMessage, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode,
 };
@@ -62,10 +62,11 @@ impl<N: Net> Delivery<N> {
 
         let target = self.target(now_ns);
         let rules = &self.rings.archive_rules;
-        let mut passing = match mode {
-            SubscribeMode::Stored { passing } => passing,
-            _ => Passing::NONE,
+        let asked_passing = match mode {
+            SubscribeMode::Stored { passing } | SubscribeMode::Selected { passing, .. } => Some(passing),
+            SubscribeMode::Complete | SubscribeMode::Keys { .. } => None,
         };
+        let mut passing = asked_passing.unwrap_or(Passing::NONE);
         let mut start = match from {
             SubscribeFrom::Earliest => first_complete_offset(rules, &filter, Offset::ZERO, target.log_start),
             SubscribeFrom::Latest => target.last_offset.next(),
@@ -73,7 +74,7 @@ impl<N: Net> Delivery<N> {
         };
         let mut first_offset =
             first_complete_offset(rules, &filter, self.history.pass_jumps(start), target.log_start);
-        if from == SubscribeFrom::Earliest && matches!(mode, SubscribeMode::Stored { .. }) {
+        if from == SubscribeFrom::Earliest && asked_passing.is_some() {
             let stored = describe_stored(rules, &filter, target.log_start);
             start = stored.first;
             first_offset = stored.first;
@@ -87,11 +88,20 @@ impl<N: Net> Delivery<N> {
         let is_deleted = first_needed < first_offset && !may_pass();
         self.counters.subscriptions.increment();
         let key_prefix = if let SubscribeMode::Keys { prefix } = mode { Some(prefix) } else { None };
-        let cursor = Cursor::new(start, filter).with_key_prefix(key_prefix.unwrap_or_default());
+        let attribute = match mode {
+            SubscribeMode::Selected { name, values, is_excluding, .. } => {
+                Some(AttributeFilter { name: name.into(), values: values.into(), is_excluding })
+            }
+            _ => None,
+        };
+        let wants_some = key_prefix.is_some() || attribute.is_some();
+        let cursor = Cursor::new(start, filter)
+            .with_key_prefix(key_prefix.unwrap_or_default())
+            .with_attribute(attribute);
         let mut subscription = Subscription::new(id, cursor, credit_bytes.into(), now_ns);
         subscription.pass_jumps(&self.history);
         // Whole entries also contain the events of other topics and keys.
-        subscription.gets_entries = may_read_all && key_prefix.is_none() && client.protocol.takes_entries();
+        subscription.gets_entries = may_read_all && !wants_some && client.protocol.takes_entries();
         subscription.skips_retries = !client.protocol.knows_retries();
         subscription.passing = passing;
         subscription.is_watcher = key_prefix.is_some();

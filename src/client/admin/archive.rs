@@ -19,6 +19,9 @@ use crate::protocol::archive::{
 };
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 
+/// A change of the rules makes their copy begin again.
+const RULE_PARTS_MAX: usize = 200;
+
 /// The archive as the leader knows it.
 #[derive(Clone, Debug, Default)]
 pub struct ArchiveState {
@@ -81,6 +84,16 @@ impl Admin {
         })
     }
 
+    /// Whether an erasure matches the event at this offset, if that has this topic and no key.
+    pub(in super::super) fn is_erased(&mut self, topic: &str, offset: Offset) -> Result<bool, Error> {
+        self.ask_archive(ArchiveQuestion::Erased { topic, offset, has_key: false, key: &[] }, |answer| {
+            match answer {
+                ArchiveAnswer::Erased { is_erased } => Some(Verdict::Done(*is_erased)),
+                _ => None,
+            }
+        })
+    }
+
     pub(in super::super) fn ask_archive<T>(
         &mut self,
         question: ArchiveQuestion<'_>,
@@ -117,6 +130,30 @@ impl Admin {
                 members: members.clone(),
             }))
         })
+    }
+
+    /// The rules with all erasures.
+    pub(in super::super) fn fetch_whole_rules(&mut self) -> Result<ArchiveRules, Error> {
+        let mut all = Vec::new();
+        let mut first_index = None;
+        for _ in 0..RULE_PARTS_MAX {
+            let question = ArchiveQuestion::Rules { position: all.len() as u32 };
+            let (index, is_last, bytes) = self.ask_archive(question, |answer| match answer {
+                ArchiveAnswer::Rules { index, is_last, bytes } => {
+                    Some(Verdict::Done((*index, *is_last, bytes.clone())))
+                }
+                _ => None,
+            })?;
+            all.extend(bytes);
+            if *first_index.get_or_insert(index) != index {
+                all.clear();
+                first_index = None;
+            } else if is_last {
+                let rules = ArchiveRules::parse(&mut ByteReader::new(&all));
+                return rules.map_err(|error| Error::BadCopy { text: error.to_string() });
+            }
+        }
+        Err(Error::NotReady { text: "the rules of the archive change all the time; try again".to_owned() })
     }
 
     /// Searches for a reader's first event from a time on.

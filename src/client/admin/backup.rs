@@ -105,7 +105,11 @@ impl LogSource {
 
     /// The committed rules of the archive.
     pub fn read_rules(&mut self) -> Result<ArchiveRules, Error> {
-        self.admin.archive_state().map(|state| state.rules)
+        match self.admin.fetch_whole_rules() {
+            // The state of release 0.5 has all erasures.
+            Err(Error::NeedsUpgrade { .. }) => self.admin.archive_state().map(|state| state.rules),
+            rules => rules,
+        }
     }
 
     /// Events of the archive, from a node that has them. `None`: the rules have changed.

@@ -21,7 +21,8 @@ use crate::client::error::Error;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{
-    AttributesView, EntryKind, EntryView, EventView, Passing, RETRY_SUFFIX, Stored, next_checked, raw_events,
+    AttributeFilter, AttributesView, EntryKind, EntryView, EventView, Passing, RETRY_SUFFIX, Stored,
+    next_checked, raw_events,
 };
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
@@ -284,6 +285,8 @@ impl Feed {
         // An empty prefix is sent too, because this mode also makes the node stop a watcher at erased changes.
         let mode = if let Some(prefix) = &self.filter.key_prefix {
             SubscribeMode::Keys { prefix }
+        } else if let Some(AttributeFilter { name, values, is_excluding }) = &self.filter.attribute {
+            SubscribeMode::Selected { passing, name, values, is_excluding: *is_excluding }
         } else if asks_for_stored || !passing.is_none() {
             SubscribeMode::Stored { passing }
         } else {

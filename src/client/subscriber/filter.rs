@@ -8,7 +8,7 @@ use crate::base::limits::FILTERS_MAX;
 use crate::base::text::shown;
 use crate::client::error::Error;
 use crate::client::error::warn::{FILTER_WARNINGS, take_filter_warning, warn};
-use crate::entry::{is_internal_topic, matches_prefix, validate_topic};
+use crate::entry::{AttributeFilter, is_internal_topic, matches_prefix, validate_topic};
 
 /// One or more topics, or prefixes that end in `*`. An empty one selects everything.
 #[derive(Clone, Debug)]
@@ -19,6 +19,8 @@ pub(crate) struct Filter {
     text: String,
     /// Only for the watcher of a table. Nodes can leave out events whose keys don't begin with this.
     pub key_prefix: Option<Vec<u8>>,
+    /// Nodes can leave out the events that this doesn't select.
+    pub attribute: Option<AttributeFilter>,
 }
 
 impl Filter {
@@ -51,7 +53,7 @@ impl Filter {
         if parts.iter().any(|part| part == "*") {
             parts.retain(|part| part == "*" || is_internal_topic(part));
         }
-        Ok(Self { text: parts.join(" "), parts, key_prefix: None })
+        Ok(Self { text: parts.join(" "), parts, key_prefix: None, attribute: None })
     }
 
     pub fn error(text: &str) -> Error {

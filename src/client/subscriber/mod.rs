@@ -39,7 +39,7 @@ use crate::client::cluster::notice::Notice;
 use crate::client::consumer::standby::OutputWatch;
 use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::position::Position;
-use crate::entry::{Passing, Replay, Stored};
+use crate::entry::{AttributeFilter, Passing, Replay, Stored};
 use crate::protocol::client::{Purpose, SubscribeFrom};
 
 /// Space for a few frames of entries.
@@ -505,6 +505,19 @@ impl Cluster {
         let mut filter = Filter::parse(&[table])?;
         filter.key_prefix = Some(prefix.to_vec());
         Subscriber::open(self, from, filter, Some(Passing::NONE))
+    }
+
+    /// Subscribes to a topic, and passes lost events. Nodes can leave out the events that `attribute` doesn't select.
+    #[doc(hidden)]
+    pub fn subscribe_to_selected(
+        &self,
+        offset: u64,
+        topic: &str,
+        attribute: Option<AttributeFilter>,
+    ) -> Result<Subscriber, Error> {
+        let mut filter = Filter::parse(&[topic])?;
+        filter.attribute = attribute;
+        Subscriber::open(self, StartAt::Offset(offset), filter, Some(Passing::LOSSES))
     }
 
     /// Whether the log has events of this producer for `filter`, at `position` or later.

@@ -26,13 +26,19 @@ use super::error::EntryError;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::layout::layout;
+use crate::base::limits::ENTRY_BYTES_MAX;
 
 /// The maximum number of rules that users can set. Without a history, remnants count too. A *remnant* is a stopped rule that stays, because
 /// a wider rule keeps its events.
 pub const KEEP_RULES_MAX: usize = 1024;
 /// The bytes of all rules and remnants. With all erasures and lost spans, the configuration then still fits into an entry.
 const RULES_BYTES_MAX: usize = 448 << 10;
+/// The erasures that fit into one entry of the log, or into one message.
 pub const ERASURES_MAX: usize = 16_384;
+/// From cluster version 10 on, the rules have room for this many more, so that deleted topics leave room for other erasures.
+pub const DELETIONS_MAX: usize = 32_768;
+/// A checkpoint lists all erasures, so its configuration can be larger than an entry of the log.
+pub const CONFIGURATION_BYTES_MAX: usize = ENTRY_BYTES_MAX + DELETIONS_MAX * Erasure::BYTES;
 pub const LOST_SPANS_MAX: usize = 4096;
 const LOST_SPANS_WITHOUT_HISTORY_MAX: usize = 64;
 /// The history keeps the patterns of this many stopped rules.
@@ -98,6 +104,8 @@ pub struct ArchiveRules {
     pub erasures: Vec<Erasure>,
     /// The number of older erasures that the list lacks. Only rules that were read from a single entry lack any; see [`Self::inherit`].
     pub inherited: u16,
+    /// The highest `before` of the older erasures, if the newest one has a lower one. Otherwise zero.
+    pub older_before: Offset,
     /// The spans that no node had, and that an operator has given up. They are sorted, and don't overlap.
     pub lost: Vec<Span>,
     /// `None`: the rules were last changed before cluster version 9.
@@ -112,9 +120,19 @@ fn split_filter(filter: &str) -> impl Iterator<Item = &str> {
 }
 
 impl ArchiveRules {
-    /// The newest erasure has the highest index and offset.
+    /// The newest erasure, with the highest `before` of all.
     pub fn newest_erasure(&self) -> Option<Erasure> {
-        self.erasures.last().copied()
+        self.erasures.last().map(|newest| Erasure { before: newest.before.max(self.older_before), ..*newest })
+    }
+
+    /// The rules for a message. To its reader, the erasures that don't fit are forgotten.
+    #[must_use]
+    pub fn with_newest_erasures(mut self) -> Self {
+        let surplus = self.erasures.len().saturating_sub(ERASURES_MAX);
+        if let Some(last) = self.erasures.drain(..surplus).next_back() {
+            self.history.iter_mut().for_each(|history| history.forgotten = last.since);
+        }
+        self
     }
 
     /// The first event that any rule keeps, or [`NEVER`].
@@ -231,7 +249,7 @@ impl ArchiveRules {
             None => self.rules.len() <= KEEP_RULES_MAX && self.lost.len() <= LOST_SPANS_WITHOUT_HISTORY_MAX,
         };
         let erasure_count = self.erasures.len() + usize::from(self.inherited);
-        has_space && erasure_count <= ERASURES_MAX && self.lost.len() <= LOST_SPANS_MAX
+        has_space && erasure_count <= ERASURES_MAX + DELETIONS_MAX && self.lost.len() <= LOST_SPANS_MAX
     }
 
     pub(super) fn check(&self) -> Result<(), EntryError> {
@@ -289,6 +307,9 @@ impl ArchiveRules {
         for _ in 0..erasure_count {
             parsed.erasures.push(Erasure::parse(reader)?);
         }
+        let highest = parsed.erasures.iter().map(|erasure| erasure.before).max();
+        parsed.older_before =
+            highest.filter(|_| highest != parsed.erasures.last().map(|it| it.before)).unwrap_or_default();
         parsed.lost = (0..lost_count).map(|_| Span::parse(reader)).collect::<Result<_, _>>()?;
         if rule_count & HAS_HISTORY != 0 {
             parsed.history = Some(History::parse(reader)?);

@@ -1,15 +1,17 @@
 //! The topics that clients have deleted.
 //!
-//! All topics share one log, so the events of one can't be removed. A deletion is only a row with the topic's new start offset. Kafka
-//! clients get no record from before it.
+//! A deletion erases the topic's events, so no reader gets them. But an erasure has only a hash, and gateways must know which topic has
+//! ended where. So a deletion also is a row with the topic's new start offset. The row goes when the log has no older event
+//! (`topics/erased.rs`).
 //!
 //! Only `Deletion::store` writes to the cluster. `Deletions` is a copy of the table at one time.
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use super::warnings::warn;
 use crate::base::text::shown;
-use crate::client::{Cluster, Error, Row};
+use crate::client::{Change, Cluster, Error, Row, StartAt};
 
 /// Kafka allows no topic with this name, so Kafka clients don't see the table. The value of a row is the start as a decimal number.
 pub const TABLE: &str = "kafka/deleted-topics";
@@ -22,7 +24,10 @@ pub struct Deletion {
     pub offset: u64,
 }
 
-#[derive(Default, Debug)]
+/// Reading more events than this for the changes could take longer than reading the table.
+const CHANGES_EVENTS_MAX: u64 = 100_000;
+
+#[derive(Clone, Default, Debug)]
 pub struct Deletions(HashMap<String, Deletion>);
 
 impl Deletion {
@@ -44,7 +49,52 @@ impl Deletion {
     }
 }
 
+/// The new rows, in the order of the log. `None`: the row is deleted.
+pub struct Changes(Vec<(String, Option<Deletion>)>);
+
+impl Changes {
+    /// `None`: read the whole table.
+    pub fn read(cluster: &Cluster, offsets: Range<u64>) -> Result<Option<Self>, Error> {
+        if offsets.start == 0 || offsets.end - offsets.start > CHANGES_EVENTS_MAX {
+            return Ok(None);
+        }
+        let read = || {
+            let mut subscriber = cluster.subscribe(StartAt::Offset(offsets.start), TABLE)?;
+            subscriber.end_before(offsets.end);
+            let mut all = Vec::new();
+            while let Some(event) = subscriber.next(cluster.timeout)? {
+                let (key, deletion) = match event.change() {
+                    Some(Change::Put(row)) => (row.key.clone(), Deletion::of_row(&row)),
+                    Some(Change::Delete { key, .. }) => (key, None),
+                    _ => continue,
+                };
+                all.push((String::from_utf8_lossy(&key).into_owned(), deletion));
+            }
+            Ok(subscriber.has_ended().then_some(Self(all)))
+        };
+        match read() {
+            Err(Error::Trimmed { .. } | Error::EventsLost { .. }) => Ok(None),
+            changes => changes,
+        }
+    }
+}
+
 impl Deletions {
+    pub fn apply(&mut self, Changes(changes): Changes) {
+        for (topic, deletion) in changes {
+            match deletion {
+                // The whole table can have been read after this change.
+                Some(new) if self.find(&topic).is_some_and(|known| known.offset > new.offset) => {}
+                Some(new) => drop(self.0.insert(topic, new)),
+                None => drop(self.0.remove(&topic)),
+            }
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&str, Deletion)> {
+        self.0.iter().map(|(topic, deletion)| (topic.as_str(), *deletion))
+    }
+
     pub fn read(cluster: &Cluster) -> Result<Self, Error> {
         let rows = cluster.table(TABLE)?.list("")?;
         let mut all = HashMap::new();
@@ -66,7 +116,7 @@ impl Deletions {
         self.0.get(topic).copied()
     }
 
-    /// Zero: the topic was never deleted.
+    /// Zero: the topic was not deleted since the log's start.
     pub fn start(&self, topic: &str) -> u64 {
         self.find(topic).map_or(0, |deletion| deletion.start)
     }

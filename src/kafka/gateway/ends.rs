@@ -19,7 +19,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::allowed::AllowedTopics;
-use super::deletions::{self, Deletions};
+use super::deletions::{self, Changes, Deletions};
 use super::reset_guard::ResetGuard;
 use super::warnings::warn;
 use super::watermarks::{ArchiveCount, HighWatermarks};
@@ -279,18 +279,16 @@ impl Ends {
         result
     }
 
-    /// Reads the table of deleted topics again if the count has shown a change. So readers seldom wait for the tables.
+    /// Brings the deleted topics up to date, if the count has shown a change. So readers seldom wait for the tables.
     fn update_deletions(&self, updater: &mut Updater) -> Result<(), Error> {
-        if self.watermarks().has_stale_deletions {
-            updater.are_deletions_refused = match Deletions::read(&self.cluster) {
-                Ok(deletions) => {
-                    self.watermarks.write().deletions = Arc::new(deletions);
-                    false
-                }
+        let stale_from = self.watermarks().deletions_stale_from;
+        if let Some(first) = stale_from {
+            updater.are_deletions_refused = match self.read_deletions(first) {
+                Ok(()) => false,
                 Err(Error::Refused { .. }) => true,
                 Err(error) => return Err(error),
             };
-            self.watermarks.write().has_stale_deletions = false;
+            self.watermarks.write().deletions_stale_from = None;
         }
 
         if !updater.are_deletions_refused {
@@ -309,10 +307,22 @@ impl Ends {
             _ => {
                 updater.has_warned_of_deletions = true;
                 warn(format_args!(
-                    "this gateway may not read the table '{}', so its clients still get the records of deleted topics; if any gateway has \
+                    "this gateway may not read the table '{}', so its clients can still use deleted topics; if any gateway has \
                      --allow-delete, give this one a --tls-cert that may read it",
                     deletions::TABLE
                 ));
+            }
+        }
+        Ok(())
+    }
+
+    fn read_deletions(&self, stale_from: u64) -> Result<(), Error> {
+        let log_end = self.watermarks().log_end;
+        match Changes::read(&self.cluster, stale_from..log_end)? {
+            Some(changes) => Arc::make_mut(&mut self.watermarks.write().deletions).apply(changes),
+            None => {
+                let all = Deletions::read(&self.cluster)?;
+                self.watermarks.write().deletions = Arc::new(all);
             }
         }
         Ok(())

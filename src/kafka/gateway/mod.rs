@@ -5,7 +5,7 @@
 //! committed offsets become positions of consumers (`positions.rs`). Created and deleted topics are rows in tables (`topics/`).
 //!
 //! Gateways share only what the cluster stores, and any gateway can serve any topic. This file has the state that all connections of one
-//! gateway share, and its periodic tasks. Three of these write to the cluster: `advance_groups`, `scan_topics` and `keep_earlier_topics`.
+//! gateway share, and its periodic tasks. All of these except `maintain` can write to the cluster.
 //!
 //! Only `server` has sockets and threads. All else answers decoded requests, and takes its time and its waits from the [`Cluster`],
 //! so the simulator runs it.
@@ -148,6 +148,8 @@ pub struct Gateway {
     /// The number of Produce requests that have no response yet. `stop` waits for them.
     unanswered: AtomicUsize,
     is_stopping: AtomicBool,
+    /// The topics that release 0.5 has deleted are erased.
+    has_added_erasures: AtomicBool,
     pauses: Pauses,
     /// Notices if the cluster uses offsets again, for example after a restore. The gateway must then end, or readers would skip events.
     reset_guard: Arc<ResetGuard>,
@@ -184,6 +186,7 @@ impl Gateway {
             expanded: Budget::new(EXPANDED_BYTES),
             unanswered: AtomicUsize::new(0),
             is_stopping: AtomicBool::new(false),
+            has_added_erasures: AtomicBool::new(false),
             pauses: Pauses::new(cluster.now()),
             reset_guard,
             counts: Counts::default(),
@@ -268,6 +271,19 @@ impl Gateway {
                     "cannot add the rule of a topic that release 0.5 has created: {refusal}"
                 ));
             }
+        }
+    }
+
+    /// Erases the topics that release 0.5 has deleted, and forgets old deletions. Errors are logged, and the next call tries again.
+    pub fn tidy_deletions(&self) {
+        let accounts = if self.allows_delete { self.accounts() } else { Vec::new() };
+        let mut candidates = accounts.iter().flat_map(|account| account.gateway_and_own());
+        let Some(administrator) = candidates.find(|account| account.check_administrator().is_ok()) else {
+            return;
+        };
+        match topics::tidy_deletions(administrator, !self.has_added_erasures.load(Ordering::Relaxed)) {
+            Ok(()) => self.has_added_erasures.store(true, Ordering::Relaxed),
+            Err(error) => warnings::warn(format_args!("cannot erase or forget the deleted topics: {error}")),
         }
     }
 

@@ -1,15 +1,15 @@
 //! How many partitions a topic has, and which one has an event.
 //!
 //! A topic with partitions stays one topic in the log. The record of a partition above 0 has an attribute with its number, and all other
-//! events are in partition 0. So nodes, rules, erasures and Tercet's own readers know nothing of partitions.
+//! events are in partition 0. So rules, erasures and Tercet's own readers know nothing of partitions, and nodes only filter by that attribute.
 //!
 //! The count is in the topic's row (`created.rs`). Reading it for each request would be slow. But a count only rises while its topic exists,
 //! so a remembered one is a lower bound, and the row is needed only for a higher partition. This file writes nothing to the cluster.
 
 use super::account::{Account, Needs};
 use super::created::Created;
-use crate::client::{Error, StoredEvent};
-use crate::kafka::wire::{Partition, find_partition};
+use crate::client::{Error, StoredEvent, Subscriber};
+use crate::kafka::wire::{Partition, filter_partitions, find_partition};
 
 impl Account {
     /// `None`: no client has created the topic.
@@ -36,6 +36,31 @@ impl Account {
     /// The topic has at least this many partitions. `None`: it is not known to exist.
     pub fn recall_partitions(&self, topic: &str) -> Option<i32> {
         self.counts.get(topic, self.find_start(topic))
+    }
+
+    /// Reads these partitions from an offset on. Events of other partitions can arrive too, so a [`Router`] must check each one.
+    ///
+    /// It skips the archived events that an operator has declared lost. Kafka has no error for such a gap, and a client would start again at
+    /// the topic's first offset.
+    pub fn subscribe_to_partitions(
+        &self,
+        topic: &str,
+        indexes: &[i32],
+        offset: u64,
+    ) -> Result<Subscriber, Error> {
+        let count = self.recall_partitions(topic).unwrap_or(1);
+        let filter = if indexes.len() >= count as usize {
+            // Whole entries cost the node less.
+            None
+        } else if indexes.contains(&0) {
+            // Partition 0 also has the events that name a partition which the topic lacked at their time.
+            let created = self.read_created(topic)?.unwrap_or_default();
+            let is_other = |index: &i32| !indexes.contains(index) && created.find_begin(*index) <= offset;
+            Some(filter_partitions((1..created.partitions).filter(is_other), true))
+        } else {
+            Some(filter_partitions(indexes.iter().copied(), false))
+        };
+        self.cluster.subscribe_to_selected(offset, topic, filter)
     }
 
     pub fn has_partition<T>(

@@ -49,8 +49,8 @@ pub struct HighWatermarks {
     archive_failure: Option<Error>,
     /// The start offsets of the topics that Kafka clients have deleted.
     pub deletions: Arc<Deletions>,
-    /// The counted events may have changed `deletions`.
-    pub has_stale_deletions: bool,
+    /// The counted events from this offset on may have changed `deletions`. Zero: so may any earlier event.
+    pub deletions_stale_from: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +93,7 @@ impl HighWatermarks {
         self.first_stored(topic).max(self.deletions.start(topic))
     }
 
-    /// The first offset that Tercet's own readers can read. Unlike Kafka clients, they also get the events of a deleted topic.
+    /// The first offset at which the archive or the log can have an event of the topic.
     pub fn first_stored(&self, topic: &str) -> u64 {
         self.log_start.min(self.rules.keeps_topic_from(topic).0)
     }
@@ -246,9 +246,11 @@ impl HighWatermarks {
             let skipped = Span::new(Offset(self.log_end.max(1)), Offset(part.first_offset));
             self.uncounted.extend((!skipped.is_empty()).then_some(skipped));
             self.first_counted = part.first_offset;
-            self.has_stale_deletions = true;
+            self.deletions_stale_from = Some(0);
         }
-        self.has_stale_deletions |= part.last_offsets.iter().any(|(topic, _)| topic == deletions::TABLE);
+        if part.last_offsets.iter().any(|(topic, _)| topic == deletions::TABLE) {
+            self.deletions_stale_from.get_or_insert(part.first_offset);
+        }
         self.log_end = part.next_offset;
         self.add_topics(part.last_offsets);
         Ok(())

@@ -16,7 +16,7 @@ mod tests;
 pub use self::api::{Api, Code, Refusal};
 pub use self::batch::{Batch, BatchWriter, ProducerStamp};
 pub use self::fields::{Malformed, Reader, Writer};
-pub use self::record::{Checksum, Record, Records, find_partition};
+pub use self::record::{Checksum, Record, Records, filter_partitions, find_partition};
 pub use self::request::{
     Caller, ConfigChange, ConfigChanges, ConfigQuery, Fetch, FetchFrom, Header, Join, NewCount, NewTopic,
     Operation, Partition, PartitionId, Produce, Request, RequestError,

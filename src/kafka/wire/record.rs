@@ -11,7 +11,7 @@ use super::PARTITIONS_MAX;
 use super::api::{Code, Refusal};
 use super::fields::{Malformed, Reader, put_varint, varint_bytes};
 use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX, EVENT_BODY_BYTES_MAX};
-use crate::entry::validate_name;
+use crate::entry::{AttributeFilter, validate_name};
 
 const KEY: &str = "key";
 const PARTITION: &str = "kafka.partition";
@@ -29,9 +29,21 @@ static PARTITION_TEXTS: LazyLock<Vec<String>> =
 /// The partition that an event names. Zero: it names none.
 #[inline]
 pub fn find_partition<'a>(mut attributes: impl Iterator<Item = (&'a str, &'a [u8])>) -> i32 {
-    let text =
-        attributes.find(|(name, _)| *name == PARTITION).and_then(|(_, value)| str::from_utf8(value).ok());
-    text.and_then(|text| text.parse().ok()).filter(|index| (0..PARTITIONS_MAX).contains(index)).unwrap_or(0)
+    let index = match attributes.find(|(name, _)| *name == PARTITION).map(|(_, value)| value) {
+        Some(&[ones @ b'1'..=b'9']) => ones - b'0',
+        Some(&[tens @ b'1'..=b'9', ones @ b'0'..=b'9']) => (tens - b'0') * 10 + (ones - b'0'),
+        _ => 0,
+    };
+    Some(index.into()).filter(|index| *index < PARTITIONS_MAX).unwrap_or(0)
+}
+
+/// Selects the events that name one of these partitions, or else all other events.
+pub fn filter_partitions(indexes: impl Iterator<Item = i32>, is_excluding: bool) -> AttributeFilter {
+    AttributeFilter::new(
+        PARTITION,
+        indexes.map(|index| PARTITION_TEXTS[index as usize].as_bytes()),
+        is_excluding,
+    )
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

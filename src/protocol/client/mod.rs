@@ -585,9 +585,11 @@ impl<'a> ClientMessage<'a> {
             Self::DescribeConsumers { .. } | Self::FindWaiting { .. } => (&[Control], Permission::None),
             Self::Query { name, .. } => (&[Control], Permission::Read(name)),
             // These replies can contain events of any topic. The empty filter means all topics.
-            Self::Copy { .. } | Self::AskArchive { question: ArchiveQuestion::Events { .. }, .. } => {
-                (&[Control], Permission::Read(""))
-            }
+            Self::Copy { .. }
+            | Self::AskArchive {
+                question: ArchiveQuestion::Events { .. } | ArchiveQuestion::Rules { .. },
+                ..
+            } => (&[Control], Permission::Read("")),
             Self::AskArchive {
                 question:
                     ArchiveQuestion::Start { filter, consumer, .. }

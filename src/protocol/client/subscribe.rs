@@ -51,6 +51,8 @@ pub enum SubscribeMode<'a> {
     /// It watches a table, and gets the events whose attribute `key` begins with `prefix`, as [`Events`]. Where the archive may lack
     /// erased events, the node reports them as deleted, also if the prefix is empty.
     Keys { prefix: &'a [u8] },
+    /// Like `Stored`. The node may leave out each event that the attribute doesn't select. `values` are those of an `AttributeFilter`.
+    Selected { passing: Passing, name: &'a str, values: &'a [u8], is_excluding: bool },
 }
 
 /// Committed entries of a subscription, unchanged since the leader encoded them. The node sends an entry if any of
@@ -155,6 +157,7 @@ wire_choice!(SubscribeMode<'a> {
     1 => Complete,
     2 => Stored { passing },
     3 => Keys { prefix: bytes(KEY_BYTES_MAX) },
+    4 => Selected { passing, name: name(TEXT_BYTES_MAX), values: bytes(KEY_BYTES_MAX), is_excluding },
 });
 
 wire_struct!(Subscribe<'a> { subscription, from, credit_bytes, filter: name(FILTER_BYTES_MAX), mode });

@@ -14,6 +14,7 @@ pub const TABLE: &str = "owners";
 /// The dead letters of the first one also match `orders.*`.
 pub const FAILING_CONSUMERS: &[&str] = &["orders", "mailer"];
 pub const KEYS: &[&str] = &["ada", "bob", "cyd"];
+pub const PARTITIONS: u64 = 3;
 /// The patterns of rules. The most common ones are repeated.
 pub const PATTERNS: &[&str] = &[
     "orders.new",

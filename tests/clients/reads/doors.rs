@@ -50,6 +50,8 @@ pub struct Read<'a> {
     pub door: Door,
     pub consumer: Option<&'a str>,
     pub filter: &'a [&'static str],
+    /// Only for Kafka.
+    pub partition: u64,
     pub start: Start,
     /// A consumer of a library has no end. So this is the offset after one of its events, and the test stops there.
     pub end: End,
@@ -398,7 +400,7 @@ impl<'a> Doors<'a> {
             "-t",
             read.filter[0],
             "-p",
-            "0",
+            &read.partition.to_string(),
         ]);
         kcat.args(["-o", &start, "-f", "%o %s\n", "-m", &LIMIT.as_secs().to_string()]);
         kcat.args(["-X", "auto.offset.reset=error", "-X", "fetch.wait.max.ms=20"]);

@@ -17,7 +17,7 @@ use tercet::config::Settings;
 use tercet::{Cluster, Due, Error, Publisher, StartAt, Subscriber, Transaction};
 
 use super::choices::{
-    Choices, DELAYED_TOPIC, FAILING_CONSUMERS, FILTER_PARTS, KEYS, PATTERNS, TABLE, TOPICS,
+    Choices, DELAYED_TOPIC, FAILING_CONSUMERS, FILTER_PARTS, KEYS, PARTITIONS, PATTERNS, TABLE, TOPICS,
 };
 use super::model::{ALL, Event, Fate, Model, Reader, Start, selects};
 use crate::cluster::{LIMIT, TestCluster, run, wait_for};
@@ -25,6 +25,7 @@ use crate::driver::Driver;
 
 /// Each question costs a connection, and many histories wait at once.
 const POLL_PAUSE: Duration = Duration::from_millis(200);
+const PARTITION: &str = "kafka.partition";
 /// A byte in the first block of an archive file.
 const DAMAGED_BYTE: usize = 128;
 
@@ -160,7 +161,9 @@ impl History {
         assert_eq!(event.offset, self.model.next_offset());
         let to_text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
         let original = event.attributes().find(|(name, _)| *name == "tercet.offset");
+        let partition = event.attributes().find(|(name, _)| *name == PARTITION);
         self.model.events.push(Event {
+            partition: partition.and_then(|(_, digits)| to_text(digits)?.parse().ok()).unwrap_or(0),
             offset: event.offset,
             topic: event.topic.to_owned(),
             key: event.attributes().find(|(name, _)| *name == "key").and_then(|(_, key)| to_text(key)),
@@ -180,11 +183,20 @@ impl History {
         }
     }
 
+    /// Gives each topic its partitions. The gateway then writes events of its own, so only Kafka's readers can follow.
+    pub fn divide_topics(&self) {
+        let mut created = self.client.table("kafka/topics").expect("a leader");
+        for topic in FILTER_PARTS.iter().filter(|part| !part.contains('*')) {
+            created.put(topic, format!(r#"{{"tercet.partitions":"{PARTITIONS}"}}"#)).expect("a leader");
+        }
+    }
+
     /// Publishes an event for each topic. They can share an entry, and so their time.
     pub fn publish(&mut self, topics: &[&str]) {
         for (offset, topic) in (self.model.next_offset()..).zip(topics) {
             let body = format!("event-{offset}");
-            let attributes = [("key", self.choices.pick(KEYS).as_bytes())];
+            let partition = (offset % PARTITIONS).to_string();
+            let attributes = [("key", self.choices.pick(KEYS).as_bytes()), (PARTITION, partition.as_bytes())];
             let event = tercet::Event::new(topic, &body).with_attributes(&attributes);
             self.writers.publisher.send(event).expect("a leader");
         }

@@ -45,6 +45,8 @@ fn try_seed(seed: u64, libraries: &mut Libraries, counts: &mut Counts) {
     for consumer in &history.stopped {
         trial.try_stopped_consumer(consumer);
     }
+    history.divide_topics();
+    (0..SUBSCRIBERS_PER_DOOR).for_each(|_| trial.try_partition());
     assert!(trial.disagreements.is_empty(), "seed {seed}:\n{}", trial.disagreements.join("\n"));
 }
 

@@ -26,6 +26,8 @@ pub struct Event {
     pub offset: u64,
     pub topic: String,
     pub key: Option<String>,
+    /// For Kafka's readers, once the topic has partitions.
+    pub partition: u64,
     /// `None`: it is not UTF-8.
     pub body: Option<String>,
     pub written_ns: u64,
@@ -102,6 +104,7 @@ impl Model {
             offset,
             topic: String::new(),
             key: None,
+            partition: 0,
             body: None,
             written_ns: 0,
             fate: Fate::Skipped,
@@ -216,6 +219,7 @@ enum Passing {
 #[derive(Clone)]
 pub struct Reader {
     pub filter: Vec<&'static str>,
+    pub partition: Option<u64>,
     /// It has read or skipped all events before this offset.
     pub next: u64,
     passing: Passing,
@@ -229,6 +233,7 @@ impl Reader {
     pub const fn new(filter: Vec<&'static str>) -> Self {
         Self {
             filter,
+            partition: None,
             next: 1,
             passing: Passing::Nothing,
             may_be_refused: false,
@@ -238,11 +243,17 @@ impl Reader {
 
     /// The same reader at a later offset. It doesn't repeat the warnings of its start.
     pub fn continue_at(&self, next: u64) -> Self {
-        Self { next, passing: self.passing.clone(), ..Self::new(self.filter.clone()) }
+        Self {
+            next,
+            partition: self.partition,
+            passing: self.passing.clone(),
+            ..Self::new(self.filter.clone())
+        }
     }
 
     pub fn wants(&self, event: &Event) -> bool {
-        let is_hidden = event.topic.starts_with("tercet.") || event.fate == Fate::Skipped;
+        let is_of_other = self.partition.is_some_and(|partition| partition != event.partition);
+        let is_hidden = event.topic.starts_with("tercet.") || event.fate == Fate::Skipped || is_of_other;
         event.offset >= self.next && !is_hidden && self.filter.iter().any(|part| selects(part, &event.topic))
     }
 }
@@ -290,7 +301,8 @@ impl Model {
     }
 
     pub fn start(&self, reader: &Reader, start: Start) -> Reader {
-        let strict = |next| Reader { next, ..Reader::new(reader.filter.clone()) };
+        let strict =
+            |next| Reader { next, partition: reader.partition, ..Reader::new(reader.filter.clone()) };
         match start {
             Start::Earliest => self.start_passing(reader, 1),
             Start::Offset(offset) => strict(offset),

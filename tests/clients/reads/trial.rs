@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use tercet::Cluster;
 
-use super::choices::Choices;
+use super::choices::{Choices, PARTITIONS};
 use super::doors::{Door, Doors, Failure, Outcome, Read, Warnings};
 use super::history::StoppedConsumer;
 use super::model::{End, Fate, Model, Need, Reader, Start, Target};
@@ -92,7 +92,20 @@ impl Trial<'_> {
             2 if !is_kafka => End::Time(self.pick_time(door, &reader)),
             _ => End::OfLog,
         };
-        let _ = self.read(&Read { door, consumer: None, filter: &reader.filter, start, end }, &reader);
+        let _ = self
+            .read(&Read { door, partition: 0, consumer: None, filter: &reader.filter, start, end }, &reader);
+    }
+
+    pub fn try_partition(&mut self) {
+        let door = Door::Kafka;
+        let filter = vec![self.choices.filter_part(&self.model, |part| !part.contains('*'))];
+        let partition = self.choices.between(0..PARTITIONS);
+        let mut reader = Reader::new(filter);
+        reader.partition = Some(partition);
+        let start = self.pick_start(door, &reader);
+        let reader = self.model.start_in_kafka(&reader, start);
+        let read = Read { door, partition, consumer: None, filter: &reader.filter, start, end: End::OfLog };
+        let _ = self.read(&read, &reader);
     }
 
     /// Starts a reader that has seen lost events. Only Kafka's readers continue.
@@ -101,7 +114,7 @@ impl Trial<'_> {
         let start = Start::Offset(self.choices.between(jump.start + 1..jump.end));
         let filter =
             vec![self.choices.filter_part(&self.model, |part| door != Door::Kafka || !part.contains('*'))];
-        let read = Read { door, consumer: None, filter: &filter, start, end: End::OfLog };
+        let read = Read { door, partition: 0, consumer: None, filter: &filter, start, end: End::OfLog };
         if door == Door::Kafka {
             let _ = self.read(&read, &self.model.start_in_kafka(&Reader::new(filter.clone()), start));
             return;
@@ -220,8 +233,14 @@ impl Trial<'_> {
         let offsets = Vec::from_iter(stored.map(|it| it.offset));
         let Some(last) = offsets.last().copied() else { return Ok(Some(reader.clone())) };
         let last = if may_pause { self.choices.pick(&offsets) } else { last };
-        let read =
-            Read { door, consumer: Some(name), filter: &reader.filter, start, end: End::Offset(last + 1) };
+        let read = Read {
+            door,
+            partition: 0,
+            consumer: Some(name),
+            filter: &reader.filter,
+            start,
+            end: End::Offset(last + 1),
+        };
         let outcome = self.read(&read, reader)?;
         let next = outcome.events.last().map_or(reader.next, |event| event.offset + 1);
         self.follow_position(&read, name, &reader.continue_at(next))

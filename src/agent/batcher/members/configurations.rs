@@ -6,6 +6,7 @@
 //! `Incarnation(0)` means that the configuration doesn't *name* the member's data directory yet (rule 13). This file writes no files.
 
 use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
+use crate::base::limits::ENTRY_BYTES_MAX;
 use crate::entry::{
     Configuration, Entry, Member, SealContext, encode_configuration, encode_whole_configuration,
 };
@@ -47,8 +48,10 @@ impl Configurations {
 
     /// The entry that puts `next` in force.
     pub fn encode_next(&self, context: &SealContext, next: &Configuration) -> Entry {
-        encode_configuration(context, &next.shorten_after(self.newest()))
-            .expect("a checked configuration stays valid")
+        let entry = encode_configuration(context, &next.shorten_after(self.newest()))
+            .expect("a checked configuration stays valid");
+        assert!(entry.len_bytes() <= ENTRY_BYTES_MAX, "an entry inherits the older erasures");
+        entry
     }
 
     /// The configuration in force, committed or not.

@@ -239,7 +239,7 @@ impl<'a> Fetching<'a> {
         let mut opened = 0;
         let mut has_moved = false;
         while let Some(stream) = all.split_off_first_mut() {
-            stream.follow_deletions_and_rules(account);
+            stream.close_if_outdated(account);
             let Some(position) = stream.position() else { continue };
             let quiet_until = account.ends.skip_quiet(stream.topic, position);
             if let Some(ActiveReader { reader, .. }) = &stream.reader {

@@ -1,14 +1,14 @@
 //! One read of a topic, for the partitions of a request that are near each other.
 //!
-//! Nodes know no partitions, so a subscriber for each one would read the topic many times. A *stream* reads it once, from the first of its
+//! With a subscriber for each partition, a node would search the topic many times. A *stream* reads it once, from the first of its
 //! *members* on, and gives each event to the member with its partition. A member that is ahead skips the events before its own position.
 
 use std::time::Duration;
 
 use super::response::Response;
 use crate::base::ids::LogIndex;
-use crate::client::{Change, Error, Permit, Read, ReadFrom, StartAt, StoredEvent, Subscriber};
-use crate::entry::{DEAD_LETTER_ATTRIBUTE, KEY_ATTRIBUTE, Passing, RowChange};
+use crate::client::{Change, Error, Permit, StoredEvent, Subscriber};
+use crate::entry::{DEAD_LETTER_ATTRIBUTE, KEY_ATTRIBUTE, RowChange};
 use crate::kafka::gateway::SubscriberKey;
 use crate::kafka::gateway::account::{Account, read_error};
 use crate::kafka::gateway::gaps::Gaps;
@@ -47,8 +47,12 @@ pub(super) struct Member {
 pub struct TopicReader {
     pub(super) subscriber: Subscriber,
     router: Router,
-    /// When it has last passed an event, or was opened.
+    /// The node can leave out all other partitions.
+    indexes: Vec<i32>,
+    /// When the topic has last got an event, or the subscriber was opened.
     pub(super) last_event: Duration,
+    /// The topic's last offset at that time.
+    last_offset: u64,
     /// The log index of the archive's rules when it was opened.
     rules_index: LogIndex,
 }
@@ -131,8 +135,8 @@ impl<'a> Stream<'a, '_> {
         }
     }
 
-    /// Closes the subscriber if it can have events that no client may get.
-    pub fn follow_deletions_and_rules(&mut self, account: &Account) {
+    /// Closes the subscriber if it can have events that no client may get, or lacks the partition of a member.
+    pub fn close_if_outdated(&mut self, account: &Account) {
         let watermarks = account.ends.watermarks();
         let start = watermarks.deletions.start(self.topic);
         let rules_index = watermarks.rules_index();
@@ -146,6 +150,8 @@ impl<'a> Stream<'a, '_> {
         // A subscriber reads ahead, so it can have events that later rules erase. A client with limited permissions can't see erasures, so
         // any change of the rules closes the subscriber.
         self.reader.take_if(|active| rules_index > active.reader.rules_index);
+        self.reader
+            .take_if(|active| self.members.iter().any(|it| !active.reader.indexes.contains(&it.index)));
     }
 
     pub fn open(
@@ -155,14 +161,14 @@ impl<'a> Stream<'a, '_> {
     ) -> Result<(), Error> {
         let position = self.position().expect("only a stream with a member is opened");
         let rules_index = account.ends.watermarks().rules_index();
-        // `LOSSES` skips the archived events that an operator has declared lost. Kafka has no error for such a gap, and a client would
-        // start again at the topic's first offset.
-        let from = ReadFrom::Passing(StartAt::Offset(position), Passing::LOSSES);
-        let subscriber = account.cluster.open_read(&Read::new(&[self.topic], from))?.subscriber;
+        let indexes = Vec::from_iter(self.members.iter().map(|member| member.index));
+        let subscriber = account.subscribe_to_partitions(self.topic, &indexes, position)?;
         let reader = TopicReader {
             subscriber,
             router: Router::default(),
+            indexes,
             last_event: account.cluster.now(),
+            last_offset: 0,
             rules_index,
         };
         self.reader = Some(ActiveReader { reader, permit });
@@ -238,7 +244,8 @@ impl<'a> Stream<'a, '_> {
                 break offered;
             }
         };
-        if next > first {
+        let last_offset = account.ends.watermarks().last_offset(self.topic);
+        if std::mem::replace(&mut reader.last_offset, last_offset) < last_offset || next > first {
             reader.last_event = account.cluster.now();
         }
         // The subscriber also passes the events of other topics.

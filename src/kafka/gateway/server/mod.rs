@@ -85,6 +85,7 @@ pub fn serve(
             it.gateway.keep_earlier_topics();
             release_memory();
         })?;
+        server.repeat("kafka-erase", ADVANCE_INTERVAL, |it| it.gateway.tidy_deletions())?;
         for other in gateway.brokers.others() {
             server.spawn("kafka-check", move |it| checks::watch(&it.gateway.brokers, other))?;
         }

@@ -1,16 +1,16 @@
-//! DeleteTopics. The events stay in the log, and Kafka clients no longer get them.
+//! DeleteTopics.
 //!
-//! A deletion has five steps. It deletes the topic's producers, stores the new start offset (`deletions.rs`), and deletes the
-//! positions of groups with the gaps of the partitions. Then it stops the archive rule that a client has made (`rules.rs`), and
-//! removes the topic's row (`created.rs`).
+//! A deletion has six steps. It deletes the topic's producers, erases its events, and stores the new start offset (`deletions.rs`). It
+//! deletes the positions of groups with the gaps of the partitions. Then it stops the archive rule that a client has made (`rules.rs`),
+//! and removes the topic's row (`created.rs`).
 //!
 //! No entry of the log can do all steps. The row stays until the last step, so a request that has failed can be repeated.
 
+use super::erased::{erase, find_rows};
 use super::lookup::Lookup;
 use super::rules::stop_own_rule;
 use super::{Change, changed_meanwhile, unknown_topic};
-use crate::client::{ConsumerStatus, Error, TableStatus};
-use crate::entry::LATER_PREFIX;
+use crate::client::{ConsumerStatus, Error};
 use crate::kafka::gateway::account::Account;
 use crate::kafka::gateway::deletions::Deletion;
 use crate::kafka::gateway::ends::AGE_MAX;
@@ -78,18 +78,21 @@ fn delete_one(
     {
         return if *has_written { Ok(()) } else { Err(unknown_topic()) };
     }
-    check_no_rows(account, topic)?;
+    if let Some(reason) = find_rows(&account.cluster.tables()?, topic) {
+        return Err(Code::PolicyViolation.because(reason));
+    }
     // Clients of deleted producers send their open batches again. The producers go first, so that the first copies are before `start`.
     delete_producers(account, topic, check_age)?;
     let start = account.cluster.last_offset()?.unwrap_or(0) + 1;
     check_age()?;
     *has_written = true;
+    erase(&account.cluster, topic, start).map_err(|error| match error {
+        Error::NeedsUpgrade { text } => Code::PolicyViolation.because(text),
+        error => error.into(),
+    })?;
     let deletion = Deletion::store(&account.cluster, topic, start)?;
     assert!(deletion.start >= start, "a deletion hides all records from before its request");
-    tracing::info!(
-        "the topic '{topic}' is deleted, so Kafka clients get no record before offset {}",
-        deletion.start
-    );
+    tracing::info!("the topic '{topic}' is deleted, so its events before offset {start} are erased");
     // A position beyond the deletion's row belongs to a new topic with the same name, and stays.
     for consumer in list_positions(account, topic)?.iter().filter(|it| it.position <= Some(deletion.offset)) {
         check_age()?;
@@ -101,20 +104,6 @@ fn delete_one(
         Some(version) if !account.created.remove(topic, version)? => Err(changed_meanwhile()),
         _ => Ok(()),
     }
-}
-
-/// Fails if Tercet's own clients have stored more than events for this topic. These would outlast the deletion.
-fn check_no_rows(account: &Account, topic: &str) -> Result<(), Refusal> {
-    let describe = |table: &TableStatus| match table.name.strip_prefix(LATER_PREFIX) {
-        Some(target) => {
-            (target == topic).then_some("the topic has delayed events; cancel them with `tercet timer`")
-        }
-        None => {
-            (table.name == topic).then_some("the topic is a table with rows; delete them with `tercet table`")
-        }
-    };
-    let reason = account.cluster.tables()?.iter().filter(|table| table.rows > 0).find_map(describe);
-    reason.map_or(Ok(()), |reason| Err(Code::PolicyViolation.because(reason)))
 }
 
 /// The prefixes of the accounts that can have this producer or consumer: `kafka/`, or `CERTIFICATE/kafka/`.

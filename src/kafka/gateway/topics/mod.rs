@@ -9,6 +9,7 @@
 mod configs;
 mod create;
 mod delete;
+mod erased;
 mod lookup;
 mod metadata;
 mod retention;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 
 pub use self::configs::{alter_configs, describe_configs};
+pub use self::erased::tidy_deletions;
 use self::lookup::Lookup;
 pub use self::metadata::metadata;
 pub use self::rules::{disown_rule, keep_earlier_topics, read_wanted_ages};

@@ -170,9 +170,6 @@ pub fn stop_own_rule(
                 age_ns: 0,
                 may_delete: true,
             })?;
-            tracing::warn!(
-                "the rule that a client has made for the deleted topic '{topic}' is stopped, so Tercet's own readers lose the archived events that no other rule keeps; if you need them, keep your last backup"
-            );
         }
         Some(_) => warn(format_args!(
             "the rule for the deleted topic '{topic}' stays, because it may be an operator's; to free its space, use `tercet topic keep --stop`"

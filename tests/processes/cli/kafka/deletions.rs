@@ -4,9 +4,9 @@ use tercet::kafka::wire::Api;
 use tercet::protocol::archive::ArchiveChange;
 
 use super::raw::{batch, request, stamped};
-use super::{Gateway, bodies};
+use super::{Gateway, bodies, offsets};
 use crate::cli::archive::{client, keep_briefly, tercet};
-use crate::cluster::{TestCluster, run_with};
+use crate::cluster::{TestCluster, run_with, wait_for};
 
 #[test]
 fn deleted_topic_is_empty_at_all_gateways() {
@@ -32,7 +32,39 @@ fn deleted_topic_is_empty_at_all_gateways() {
     let mut user = other.connect();
     assert_eq!(user.list_offset("t", 1), Ok(offset));
     assert_eq!(user.read("t", 2, 1)[0], (offset as u64, "old".to_owned()));
-    assert_eq!(bodies(&cluster, "t").len(), 4, "only Kafka clients don't get the old records");
+    assert_eq!(offsets(&cluster, "t"), [offset as u64, offset as u64 + 1], "no reader gets the old records");
+}
+
+#[test]
+fn deletion_of_the_previous_release_is_erased_up_to_its_start() {
+    let cluster = TestCluster::start(1);
+    cluster.publish("old\n");
+    tercet(&cluster, "table put kafka/deleted-topics t 2").expect_code(0);
+    cluster.publish("new\n");
+    tercet(&cluster, "table put prices tea 3").expect_code(0);
+    tercet(&cluster, "table put kafka/deleted-topics prices 5").expect_code(0);
+    tercet(&cluster, "table put other secret 1").expect_code(0);
+    tercet(&cluster, "topic erase other --key secret --yes").expect_code(0);
+    let _gateway = Gateway::start_with_all_options(&cluster);
+    wait_for("the erasure", || (bodies(&cluster, "t") == ["new"]).then_some(()));
+    assert_eq!(bodies(&cluster, "other"), [""; 0], "an erasure with a later end stays in force");
+    assert_eq!(bodies(&cluster, "prices"), ["3"], "a table keeps its changes");
+}
+
+#[test]
+fn row_of_a_deletion_goes_with_the_old_records() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    let mut gateway = Gateway::start_with_all_options(&cluster);
+    tercet(&cluster, "topic keep t* --for 1h").expect_code(0);
+    cluster.publish("old\n");
+    assert_eq!(gateway.connect().delete("t"), Ok(()));
+    cluster.wait_deleted(2);
+    let mut rows = client(&cluster).table("kafka/deleted-topics").unwrap();
+    wait_for("no row", || rows.list("").unwrap().is_empty().then_some(()));
+    assert_eq!(gateway.connect().look_up("t"), Err(3));
+    gateway.restart();
+    assert_eq!(gateway.connect().look_up("t"), Err(3));
+    assert_eq!(bodies(&cluster, "t"), [""; 0]);
 }
 
 #[test]
@@ -123,4 +155,53 @@ fn no_gateway_writes_to_a_deleted_topic() {
     cluster.wait_deleted(1);
     assert_eq!(deleting.connect().delete("t"), Ok(()));
     assert_eq!(others.each_ref().map(|other| other.connect().produce("t", &batch(&["new"]))), [Err(3); 2]);
+}
+
+mod deep {
+    use std::time::Instant;
+
+    use tercet::Event;
+
+    use super::{Api, Gateway, TestCluster, client, request, tercet};
+
+    #[test]
+    fn twenty_thousand_deletions_leave_room_for_erasures() {
+        const TOPICS: usize = 20_000;
+        const IN_A_REQUEST: usize = 100;
+        let mut cluster = TestCluster::start(1);
+        let gateway = Gateway::start_with_all_options(&cluster);
+        let mut admin = gateway.connect();
+        let mut publisher = client(&cluster).publisher("filler").unwrap();
+        publisher.publish(Event::new("stays", "kept")).unwrap();
+        let topics = Vec::from_iter((0..TOPICS).map(|number| format!("temporary-{number}")));
+        for (place, some) in topics.chunks(IN_A_REQUEST).enumerate() {
+            for topic in some {
+                publisher.publish(Event::new(topic, "deleted")).unwrap();
+            }
+            let started = Instant::now();
+            admin.send(&request(Api::DeleteTopics, 1, |w| {
+                some.iter().fold(w.i32(IN_A_REQUEST as i32), |w, topic| w.string(topic)).i32(60_000)
+            }));
+            assert_eq!(admin.changed(), Ok(()));
+            if place % 20 == 0 {
+                println!(
+                    "{:?} for a deletion after {}",
+                    started.elapsed() / IN_A_REQUEST as u32,
+                    place * IN_A_REQUEST
+                );
+            }
+        }
+        drop(gateway);
+        publisher.publish(Event::new("stays", "secret").with_attributes(&[("key", b"ada")])).unwrap();
+        tercet(&cluster, "topic erase stays --key ada --yes").expect_code(0);
+
+        let read = "subscribe --topic temporary-* --topic stays --until-end";
+        assert_eq!(tercet(&cluster, read).text(), "kept\n");
+        cluster.kill_and_restart();
+        assert_eq!(tercet(&cluster, read).text(), "kept\n");
+        let backup = cluster.path("backup").display().to_string();
+        tercet(&cluster, &format!("backup --output {backup}")).expect_code(0);
+        cluster.restore(&backup);
+        assert_eq!(tercet(&cluster, read).text(), "kept\n");
+    }
 }

@@ -27,7 +27,8 @@ use tercet::entry::{BatchLimits, Durability, PARTITIONS};
 use tercet::log::ListLimits;
 
 /// With these limits, the rules soon forget erasures.
-pub(super) const FEW_ERASURES: ErasureLimits = ErasureLimits { records_max: 3, recent: 0, lag: 2 };
+pub(super) const FEW_ERASURES: ErasureLimits =
+    ErasureLimits { records_max: 3, deletions_max: 4, recent: 0, lag: 2 };
 
 /// Something that a run has or not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,6 +6,8 @@
 //! Even then, old backups need the record for as long as a rule keeps an earlier event, which can be for ever. So at the limit, the
 //! oldest record goes, and the rules store its index instead. Files that are not known to be clean up to that index are refused.
 //!
+//! On a log without retention, no record can go. Programs delete topics all the time, so these have a lower limit than other erasures.
+//!
 //! A member is *clean* of an erasure when neither its log files nor its archive have the events. The index of the dropped record is
 //! `history.forgotten`; zero means none. These functions change only the caller's copy of the rules.
 
@@ -40,19 +42,19 @@ pub(super) enum Obstacle {
 
 impl Obstacle {
     /// A line for the client.
-    pub fn explain(self, limits: &ErasureLimits) -> String {
+    pub fn explain(self, records: usize) -> String {
         let reason = match self {
             Self::Silent(node) => format!(
                 "node {node} has not reported that it is clean of the oldest one; start it, or remove it"
             ),
             Self::InLog(node) => format!(
-                "the log of node {node} still has the events of the oldest one; wait until it is trimmed"
+                "the log of node {node} still has the events of the oldest one; set a retention, or wait until the log is trimmed"
             ),
             Self::InArchive(node) => {
                 format!("node {node} is still checking its archive for the oldest ones; try again later")
             }
         };
-        format!("the cluster remembers {} erasures already, and {reason}", limits.records_max)
+        format!("the cluster remembers {records} erasures already, and {reason}")
     }
 }
 
@@ -70,30 +72,42 @@ pub(super) fn drop_obsolete(
     };
     // The newest records always stay, so that users can ask whether the last copy is gone.
     let older = &rules.erasures[..rules.erasures.len().saturating_sub(limits.recent)];
-    // `before` and `since` rise from record to record, so the obsolete ones come first.
+    // An entry inherits the newest records, so only the oldest ones can go.
     let count = older.iter().take_while(is_obsolete).count();
     rules.erasures.drain(..count);
 }
 
-/// Adds the record, which replaces an older one with the same selector. The caller must drop the obsolete records first. After an error,
-/// `rules` are unchanged.
+/// Adds the record, which replaces an older one with the same selector. The rules then have at most `room`
+/// records, or no more than before. The caller must drop the obsolete records first. After an error, `rules` are unchanged.
 pub(super) fn add(
     rules: &mut ArchiveRules,
     erasure: Erasure,
+    room: usize,
     members: &[Member<'_>],
     limits: &ErasureLimits,
 ) -> Result<(), Obstacle> {
     assert!(erasure.since > rules.index, "the record belongs to the next rules");
+    let count = rules.erasures.len();
+    let highest = rules.newest_erasure().map_or(Offset::ZERO, |newest| newest.before);
     match rules.erasures.iter().position(|older| older.selector == erasure.selector) {
         Some(place) => {
             let older = rules.erasures.remove(place);
             assert!(older.before <= erasure.before, "the new record erases all that the older one does");
         }
-        None if rules.erasures.len() >= limits.records_max => forget_oldest(rules, members, limits)?,
-        None => {}
+        None if count < limits.records_max => {}
+        None => match forget_oldest(rules, members, limits) {
+            // A second record goes too, so that a long list shrinks again.
+            Ok(()) if count > limits.records_max => drop(forget_oldest(rules, members, limits)),
+            Err(obstacle) if count >= room => return Err(obstacle),
+            Ok(()) | Err(_) => {}
+        },
     }
     rules.erasures.push(erasure);
-    assert!(rules.erasures.len() <= limits.records_max, "the rules stay within their limit");
+    rules.older_before = if highest > erasure.before { highest } else { Offset::ZERO };
+    assert!(
+        rules.erasures.len() <= room.max(count).max(limits.records_max),
+        "the rules stay within their limit"
+    );
     Ok(())
 }
 
@@ -132,7 +146,7 @@ mod tests {
     };
     use crate::entry::{FOREVER_NS, History, KeepRule, Keeping};
 
-    const LIMITS: ErasureLimits = ErasureLimits { records_max: 5, recent: 2, lag: 2 };
+    const LIMITS: ErasureLimits = ErasureLimits { records_max: 5, deletions_max: 0, recent: 2, lag: 2 };
 
     /// The record with this index erases the events before ten times that offset.
     fn erasure(index: u64) -> Erasure {
@@ -197,16 +211,38 @@ mod tests {
     fn oldest_record_goes_at_the_limit() {
         let clean = report(10, 3);
         let mut rules = full_rules();
-        add(&mut rules, erasure(6), &members(&clean, Some(&clean)), &LIMITS).unwrap();
+        add(&mut rules, erasure(6), 5, &members(&clean, Some(&clean)), &LIMITS).unwrap();
         assert_eq!(indexes(&rules), [2, 3, 4, 5, 6]);
         assert_eq!(rules.history.unwrap().forgotten, LogIndex(1));
+    }
+
+    #[test]
+    fn list_grows_while_no_record_can_go_and_then_shrinks() {
+        let mut rules = full_rules();
+        let mut add = |index, room, report: ArchiveReport| {
+            add(&mut rules, erasure(index), room, &members(&report, Some(&report)), &LIMITS)
+                .map(|()| indexes(&rules))
+        };
+        assert_eq!(add(6, 6, report(1, 5)), Ok(vec![1, 2, 3, 4, 5, 6]));
+        assert_eq!(add(7, 6, report(1, 5)), Err(Obstacle::InLog(NodeId(1))));
+        assert_eq!(add(7, 7, report(1, 5)), Ok(vec![1, 2, 3, 4, 5, 6, 7]));
+        assert_eq!(add(8, 6, report(99, 7)), Ok(vec![3, 4, 5, 6, 7, 8]));
+    }
+
+    #[test]
+    fn early_end_hides_no_older_erasure() {
+        let mut rules = ArchiveRules { erasures: vec![erasure(5)], ..full_rules() };
+        for (index, before, highest) in [(6, 7, 50), (7, 9, 50), (8, 80, 80)] {
+            add(&mut rules, Erasure { before: Offset(before), ..erasure(index) }, 5, &[], &LIMITS).unwrap();
+            assert_eq!(rules.newest_erasure().unwrap().before, Offset(highest));
+        }
     }
 
     #[test]
     fn repeated_erasure_needs_no_room() {
         let mut rules = full_rules();
         let again = Erasure { selector: erasure(2).selector, ..erasure(6) };
-        add(&mut rules, again, &members(&report(0, 0), None), &LIMITS).unwrap();
+        add(&mut rules, again, 5, &members(&report(0, 0), None), &LIMITS).unwrap();
         assert_eq!(indexes(&rules), [1, 3, 4, 5, 6]);
     }
 
@@ -222,11 +258,11 @@ mod tests {
         ] {
             let mut rules = full_rules();
             assert_eq!(
-                add(&mut rules, erasure(6), &members(&clean, second.as_ref()), &LIMITS),
+                add(&mut rules, erasure(6), 5, &members(&clean, second.as_ref()), &LIMITS),
                 Err(obstacle)
             );
             assert_eq!(rules, full_rules());
-            assert!(obstacle.explain(&LIMITS).contains("node 2"));
+            assert!(obstacle.explain(5).contains("node 2"));
         }
     }
 }

@@ -18,12 +18,16 @@ use crate::agent::batcher::members::ConfigurationChange;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
 use crate::archive::changes::{self, Keep};
-use crate::archive::list_selectors;
+use crate::archive::{Erased, list_selectors};
 use crate::base::clock::{CLOCK_ERROR_NS_MAX, Clock};
 use crate::base::ids::Offset;
-use crate::entry::{ArchiveRules, Configuration, Erasure, NEVER, Passing, Span, Stored, explain_loss};
+use crate::base::limits::ENTRY_BYTES_MAX;
+use crate::entry::{
+    ArchiveRules, Configuration, Erasure, HIDING_SINCE, NEVER, Passing, Span, Stored, explain_loss,
+};
 use crate::protocol::archive::{
-    ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
+    ArchiveAnswer, ArchiveChange, ArchiveQuestion, ErasureHash, MemberArchive, StoredAnswer,
+    TopicPermissions, join_selector,
 };
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
 use crate::protocol::frame::Protocol;
@@ -64,6 +68,7 @@ impl<C: Clock> Batcher<C> {
         let client = limited.as_deref();
         let handled = match question {
             ArchiveQuestion::State {} => Handled::Answer(self.describe_archive(client)),
+            ArchiveQuestion::Rules { position } => Handled::Answer(self.copy_rules(position)),
             ArchiveQuestion::Start { filter, consumer, unix_ns } => {
                 self.handle_start_question(self.choose_filter(filter, consumer, client), unix_ns)
             }
@@ -214,7 +219,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     fn describe_archive(&self, limited: Option<&LimitedClient>) -> ArchiveAnswer {
-        let mut shown = ArchiveRules::clone(&self.archiving.rules);
+        let mut shown = ArchiveRules::clone(&self.archiving.rules).with_newest_erasures();
         if let Some(client) = limited.filter(|client| !client.may_read_all()) {
             shown.rules.retain(|rule| client.may_see(rule));
             shown.stops.clear();
@@ -233,6 +238,14 @@ impl<C: Clock> Batcher<C> {
             members: self.cx.raft.membership().members().map(describe).collect(),
             rules,
         }
+    }
+
+    fn copy_rules(&self, position: u32) -> ArchiveAnswer {
+        let mut all = Vec::new();
+        self.archiving.rules.encode(&mut all);
+        let rest = all.get(position as usize..).unwrap_or_default();
+        let bytes = rest[..rest.len().min(ENTRY_BYTES_MAX)].to_vec();
+        ArchiveAnswer::Rules { index: self.archiving.rules.index, is_last: bytes.len() == rest.len(), bytes }
     }
 
     /// An administrator changes the rules. The reply follows their commit.
@@ -279,10 +292,15 @@ impl<C: Clock> Batcher<C> {
             ArchiveChange::Keep { pattern, age_ns, may_delete } => {
                 changes::keep(&mut next, Keep { pattern, age_ns, may_delete }, place)
             }
-            ArchiveChange::Erase { topic_crc, selector: [low, high] } => {
-                let selector = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
+            ArchiveChange::Erase { topic_crc, selector } => {
+                let selector = join_selector(selector);
                 let erasure = Erasure { topic_crc, selector, before: place.next_offset, since: place.index };
-                return self.add_erasure(next, erasure, place);
+                let limits = &self.cx.settings.limits.erasures;
+                let room = limits.records_max + if self.has_deletions() { limits.deletions_max } else { 0 };
+                return self.add_erasure(next, erasure, room, place);
+            }
+            ArchiveChange::DeleteTopic { topic, before } => {
+                return self.delete_topic(next, topic, before, place);
             }
             ArchiveChange::AcceptLoss {} => {
                 let lost = self
@@ -294,10 +312,40 @@ impl<C: Clock> Batcher<C> {
         changed.map(|()| next).map_err(|text| Refusal { code: RequestErrorCode::BadFilter, text })
     }
 
+    fn has_deletions(&self) -> bool {
+        self.members.configurations().newest().cluster_version >= HIDING_SINCE
+    }
+
+    fn delete_topic(
+        &self,
+        next: ArchiveRules,
+        topic: &str,
+        before: Offset,
+        place: changes::Place,
+    ) -> Result<ArchiveRules, Refusal<RequestErrorCode>> {
+        if !self.has_deletions() {
+            let text = format!(
+                "deleting a topic needs cluster version {HIDING_SINCE}; upgrade all nodes, and remove `cluster_version_max`"
+            );
+            return Err(Refusal { code: RequestErrorCode::NeedsUpgrade, text });
+        }
+        if before > place.next_offset {
+            let text = format!("the log ends before offset {before}");
+            return Err(Refusal { code: RequestErrorCode::BadFilter, text });
+        }
+        let ErasureHash { topic_crc, selector } = Erased::All.hash(topic);
+        if next.erasures.iter().any(|older| older.selector == selector && older.before >= before) {
+            return Ok(next);
+        }
+        let erasure = Erasure { topic_crc, selector, before, since: place.index };
+        self.add_erasure(next, erasure, self.cx.settings.limits.erasures.deletions_max, place)
+    }
+
     fn add_erasure(
         &self,
         mut next: ArchiveRules,
         erasure: Erasure,
+        room: usize,
         place: changes::Place,
     ) -> Result<ArchiveRules, Refusal<RequestErrorCode>> {
         if self.needs_history() {
@@ -308,10 +356,10 @@ impl<C: Clock> Batcher<C> {
         let members = self.list_member_reports();
         let limits = &self.cx.settings.limits.erasures;
         erasures::drop_obsolete(&mut next, place.log_start, &members, limits);
-        match erasures::add(&mut next, erasure, &members, limits) {
+        match erasures::add(&mut next, erasure, room, &members, limits) {
             Ok(()) => Ok(next),
             Err(obstacle) => {
-                Err(Refusal { code: RequestErrorCode::NotReady, text: obstacle.explain(limits) })
+                Err(Refusal { code: RequestErrorCode::NotReady, text: obstacle.explain(next.erasures.len()) })
             }
         }
     }

@@ -167,6 +167,7 @@ pub fn run(machine: &Machine, cluster: &Cluster, place: usize) -> Result<(), Err
             gateway.maintain();
             gateway.scan_topics();
             gateway.advance_groups();
+            gateway.tidy_deletions();
             tidied_ns = machine.now_ns();
         } else {
             machine.sleep(POLL_NS);

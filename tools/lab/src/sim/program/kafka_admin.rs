@@ -6,6 +6,7 @@ use super::gateway::Connection;
 use super::kafka::{EARLIEST, LATEST, encode_batch, fail, is_stopping, partition, read_batches, to_request};
 use super::machine::Machine;
 use crate::sim::invariants::DELETED_TOPIC;
+use tercet::archive::Erased;
 use tercet::base::clock::NS_PER_MS;
 use tercet::entry::FOREVER_NS;
 use tercet::kafka::gateway::Session;
@@ -19,11 +20,12 @@ const RECORDS: u64 = 3;
 
 struct Admin<'a> {
     machine: &'a Machine,
+    cluster: &'a Cluster,
     connection: Connection<'a>,
 }
 
 pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
-    let mut admin = Admin { machine, connection: Connection::new(machine) };
+    let mut admin = Admin { machine, cluster, connection: Connection::new(machine) };
     cluster.change_archive(ArchiveChange::Keep {
         pattern: ARCHIVED,
         age_ns: FOREVER_NS,
@@ -80,10 +82,22 @@ impl Admin<'_> {
         self.check_records(0)?;
         self.fill(DELETED_TOPIC)?;
         self.check_existence(ARCHIVED, true)?;
-        self.check_records(RECORDS)?;
+        let filled_until = self.check_records(RECORDS)?;
         let deleted = self.ask(|session| unless_retried(session.delete(DELETED_TOPIC)))?;
         assert!(matches!(deleted, Ok(()) | Err(Code::UnknownTopicOrPartition)), "{deleted:?}");
+        self.check_erasure(filled_until);
         Some(())
+    }
+
+    fn check_erasure(&self, filled_until: Option<u64>) {
+        let (Some(last), Ok(state)) = (filled_until, self.cluster.archive_state()) else { return };
+        let selector = Erased::All.hash(DELETED_TOPIC).selector;
+        // The rules drop an erasure when no node has its events.
+        let is_erased = last < state.log_start.0
+            || state.rules.erasures.iter().any(|it| it.selector == selector && last < it.before.0);
+        if !is_erased {
+            fail(self.machine, "a deleted topic is erased", format!("the record at offset {last} is not"));
+        }
     }
 
     /// The same producer always begins at sequence 0.
@@ -113,13 +127,15 @@ impl Admin<'_> {
         Some(())
     }
 
-    fn check_records(&mut self, expected: u64) -> Option<()> {
+    /// Returns the offset of the last record.
+    fn check_records(&mut self, expected: u64) -> Option<Option<u64>> {
         let mut find = |time: i64| {
             self.ask(move |session| session.list_offset(partition((DELETED_TOPIC, 0), time)).ok()?.offset)
         };
         let mut offset = find(EARLIEST)?;
         let end = find(LATEST)?;
         let mut count = 0;
+        let mut last = None;
         while offset < end {
             let bytes_max = 1 << 20;
             let partitions =
@@ -130,6 +146,7 @@ impl Admin<'_> {
             let (offsets, next) =
                 read_batches(&fetched.expect("the topic is kept").batches).expect("valid batches");
             count += offsets.len() as u64;
+            last = offsets.last().map(|(offset, _)| *offset).or(last);
             if next.is_none() && count >= expected {
                 break;
             }
@@ -142,6 +159,6 @@ impl Admin<'_> {
                 format!("{count} records for {expected}"),
             );
         }
-        Some(())
+        Some(last)
     }
 }
