@@ -146,7 +146,7 @@ impl Admin<'_> {
             let (offsets, next) =
                 read_batches(&fetched.expect("the topic is kept").batches).expect("valid batches");
             count += offsets.len() as u64;
-            last = offsets.last().map(|(offset, _)| *offset).or(last);
+            last = offsets.last().copied().or(last);
             if next.is_none() && count >= expected {
                 break;
             }
