@@ -16,8 +16,8 @@ use std::path::Path;
 use super::batcher::{BatcherStart, LogPosition, Own, RecentChains, WriteTimes, memberships_of};
 use crate::base::ids::{EntryId, LogIndex, StartId, TERMS_SKIPPED, Term};
 use crate::entry::{
-    Configuration, Durability, Entry, EntryKind, EntryView, LogStart, SealContext, encode_configuration,
-    encode_whole_configuration,
+    Configuration, Durability, Entry, EntryKind, EntryView, LogStart, SealContext, WholeConfiguration,
+    encode_configuration,
 };
 use crate::log::hard_state::boot_id_hash;
 use crate::log::{
@@ -65,7 +65,7 @@ struct Rebuild {
     /// The committed configuration and all later configurations. `None` until recovery has passed the first.
     configurations: Option<InForce<Configuration>>,
     /// The entry of the committed configuration. The first one counts as committed.
-    configuration_entry: Option<Entry>,
+    configuration_entry: Option<WholeConfiguration>,
     /// The latest start of the log that a committed trim entry names.
     log_start: LogStart,
     /// The last entry that was applied.
@@ -110,11 +110,13 @@ impl Rebuild {
     fn configuration_entry(&mut self, entry: &EntryView<'_>, commit_hint: LogIndex) {
         let header = entry.header();
         let previous = self.configurations.as_ref().map(InForce::newest);
-        if header.index <= commit_hint || self.configuration_entry.is_none() {
-            self.configuration_entry = encode_whole_configuration(entry, previous).ok();
-        }
-        match entry.configuration_after(previous) {
-            Ok(configuration) => self.configure(header.index, configuration, commit_hint),
+        match WholeConfiguration::read(entry, previous) {
+            Ok(whole) => {
+                self.configure(header.index, whole.configuration.clone(), commit_hint);
+                if header.index <= commit_hint || self.configuration_entry.is_none() {
+                    self.configuration_entry = Some(whole);
+                }
+            }
             Err(error) => self.fail(format!("the configuration at {}: {error}", header.id())),
         }
     }
@@ -137,13 +139,14 @@ impl RecoveryVisitor for Rebuild {
             Ok(producers) if producers.applied_index() == checkpoint.id.index => {
                 self.producers = producers;
                 let index = checkpoint.configuration.index();
-                self.configurations = Some(InForce::new(index, configuration));
+                self.configurations = Some(InForce::new(index, configuration.clone()));
             }
             Ok(_) => self
                 .fail(format!("the checkpoint at {}: its producers belong to another index", checkpoint.id)),
             Err(error) => self.fail(format!("the checkpoint at {}: {error}", checkpoint.id)),
         }
-        self.configuration_entry = Some(checkpoint.configuration.clone());
+        self.configuration_entry =
+            Some(WholeConfiguration { header: *checkpoint.configuration.header(), configuration });
         let Checkpoint { id, chain, next_offset, .. } = *checkpoint;
         self.applied = LogPosition { index: id.index, chain, next_offset };
         if stored.is_ahead {
@@ -237,7 +240,8 @@ pub fn boot_with<D: Disk + Clone>(
             ));
         }
         let entry = encode_configuration(&SealContext::FIRST, joining);
-        rebuild.configuration_entry = Some(entry.map_err(|error| unusable(&error.to_string()))?);
+        let header = *entry.map_err(|error| unusable(&error.to_string()))?.header();
+        rebuild.configuration_entry = Some(WholeConfiguration { header, configuration: joining.clone() });
         // The index is zero, because no entry of the log contains this configuration.
         rebuild.configurations = Some(InForce::new(LogIndex::ZERO, joining.clone()));
     }

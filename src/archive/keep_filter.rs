@@ -148,9 +148,9 @@ impl Removal {
 pub struct KeepFilter {
     rules: Arc<ArchiveRules>,
     /// By the CRC32 of the topic.
-    erased_topics: HashMap<u32, ErasureBounds>,
+    erased_topics: foldhash::HashMap<u32, ErasureBounds>,
     /// For each selector: the offset before which it erases.
-    selectors: HashMap<[u8; 16], Offset>,
+    selectors: foldhash::HashMap<[u8; 16], Offset>,
     policies: HashMap<Box<str>, TopicPolicy>,
     /// The topic of `last_policy`. Consecutive events often have the same topic, so this saves most lookups in `policies`.
     last_topic: String,

@@ -102,9 +102,9 @@ pub use row_time::{
     strip_later, target_topic,
 };
 pub use seal::{
-    SealContext, encode_advance, encode_begin_tables, encode_comparison, encode_configuration,
-    encode_delete_producer, encode_noop, encode_open_producer, encode_state_part, encode_trim,
-    encode_whole_configuration,
+    SealContext, WholeConfiguration, encode_advance, encode_begin_tables, encode_comparison,
+    encode_configuration, encode_delete_producer, encode_noop, encode_open_producer, encode_state_part,
+    encode_trim,
 };
 pub use service_state::{
     COMPARISONS_SINCE, Comparison, Proof, REPLY_ATTRIBUTE, STATE_PART_BYTES_MAX, StatePart,

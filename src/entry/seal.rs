@@ -133,15 +133,25 @@ pub fn encode_configuration(
     Ok(finish_version(configuration.entry_version(), buffer, EntryKind::Configuration, 0, skipped, context))
 }
 
-/// A configuration entry as a checkpoint stores it: with the erasures that it inherits from the `previous` configuration.
-pub fn encode_whole_configuration(
-    entry: &EntryView<'_>,
-    previous: Option<&Configuration>,
-) -> Result<Entry, EntryError> {
-    let EntryHeader { term, index, prev_chain, base_offset, log_time_ns, timestamp_unix_ns, .. } =
-        *entry.header();
-    let context = SealContext { term, index, prev_chain, base_offset, log_time_ns, timestamp_unix_ns };
-    encode_configuration(&context, &entry.configuration_after(previous)?)
+/// A configuration entry with the erasures that it inherits. It is encoded only for a checkpoint, because the list can be long.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WholeConfiguration {
+    pub header: EntryHeader,
+    pub configuration: Configuration,
+}
+
+impl WholeConfiguration {
+    /// `previous` is the configuration before this entry. The entry of a checkpoint needs none.
+    pub fn read(entry: &EntryView<'_>, previous: Option<&Configuration>) -> Result<Self, EntryError> {
+        Ok(Self { header: *entry.header(), configuration: entry.configuration_after(previous)? })
+    }
+
+    pub fn encode(&self) -> Entry {
+        let EntryHeader { term, index, prev_chain, base_offset, log_time_ns, timestamp_unix_ns, .. } =
+            self.header;
+        let context = SealContext { term, index, prev_chain, base_offset, log_time_ns, timestamp_unix_ns };
+        encode_configuration(&context, &self.configuration).expect("decoding has checked the configuration")
+    }
 }
 
 /// An entry that opens a producer's name.

@@ -26,7 +26,7 @@ use crate::agent::rings::control::Control;
 use crate::base::clock::Clock;
 use crate::base::ids::{Offset, Term};
 use crate::base::service::ServiceKind;
-use crate::entry::{Configuration, Durability, Entry, LogStart};
+use crate::entry::{Configuration, Durability, Entry, LogStart, WholeConfiguration};
 use crate::log::{DiskProgress, SegmentStart, StoredHardState};
 use crate::metrics::Counters;
 use crate::raft::{InForce, Raft, RaftConfig, Restored};
@@ -41,7 +41,7 @@ pub struct BatcherStart {
     /// That of this cluster. A configuration from before a restore can have another one.
     pub durability: Durability,
     /// The entry with the oldest of these configurations.
-    pub committed_configuration: Entry,
+    pub committed_configuration: WholeConfiguration,
     pub log_start: LogStart,
     /// The node writes a checkpoint right after its start; see `Retention::recover`.
     pub needs_checkpoint: bool,

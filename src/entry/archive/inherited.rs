@@ -6,9 +6,7 @@
 //!
 //! An entry always lists the newest erasure, which is all that most readers need.
 
-use std::collections::HashSet;
-
-use super::ArchiveRules;
+use super::{ArchiveRules, Erasure};
 use crate::entry::EntryError;
 
 impl ArchiveRules {
@@ -34,11 +32,16 @@ impl ArchiveRules {
         if count == 0 {
             return Ok(());
         }
-        let listed: HashSet<_> = self.erasures.iter().map(|erasure| erasure.selector).collect();
-        let older = previous.erasures.iter().filter(|erasure| !listed.contains(&erasure.selector));
-        let older: Vec<_> = older.copied().collect();
-        let dropped = older.len().checked_sub(count);
-        self.erasures.splice(..0, older.into_iter().skip(dropped.unwrap_or(0)));
+        let to_number = |erasure: &Erasure| u128::from_le_bytes(erasure.selector);
+        let mut listed = Vec::from_iter(self.erasures.iter().map(to_number));
+        listed.sort_unstable();
+        let mut all = Vec::with_capacity(previous.erasures.len() + listed.len());
+        all.extend_from_slice(&previous.erasures);
+        all.retain(|erasure| listed.binary_search(&to_number(erasure)).is_err());
+        let dropped = all.len().checked_sub(count);
+        all.drain(..dropped.unwrap_or(0));
+        all.append(&mut self.erasures);
+        self.erasures = all;
         dropped.map(drop).ok_or(EntryError::Malformed("the previous configuration lacks inherited erasures"))
     }
 }

@@ -108,7 +108,9 @@ impl<C: Clock> Batcher<C> {
         let applied = self.cx.log.applied();
         let configuration = self.members.configurations().committed_entry();
         // The installed checkpoint stays until the log has reached it.
-        if self.encoder.draft.is_some() || self.publishing.is_ahead() || configuration.index() > applied.index
+        if self.encoder.draft.is_some()
+            || self.publishing.is_ahead()
+            || configuration.header.index > applied.index
         {
             return None;
         }
@@ -124,7 +126,7 @@ impl<C: Clock> Batcher<C> {
             chain,
             next_offset,
             log_time_ns,
-            configuration: configuration.clone(),
+            configuration: configuration.encode(),
             producers: Vec::new(),
         });
         let bytes = image.append(|out| self.publishing.producers_mut().begin_state(out) + out.len());

@@ -15,7 +15,7 @@ use crate::agent::batcher::members::Configurations;
 use crate::agent::rings::commands::{Installation, LogCommand};
 use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset};
-use crate::entry::{Configuration, LogBase, LogStart};
+use crate::entry::{Configuration, LogBase, LogStart, WholeConfiguration};
 use crate::log::checkpoint::CHECKPOINT_BYTES_MAX;
 use crate::log::{Checkpoint, CheckpointRequest, ReplacedLog};
 use crate::protocol::peer::CheckpointChunk;
@@ -171,8 +171,9 @@ impl<C: Clock> Batcher<C> {
         // A checkpoint that is being encoded has the old state.
         self.encoder = Default::default();
         self.publishing.install(producers, state, id.index);
-        let entry = checkpoint.configuration;
-        let configurations = Configurations::new(InForce::new(entry.index(), configuration), entry);
+        let header = *checkpoint.configuration.header();
+        let in_force = InForce::new(header.index, configuration.clone());
+        let configurations = Configurations::new(in_force, WholeConfiguration { header, configuration });
         self.members.replace_configurations(configurations, &mut self.peers, &mut self.cx);
         self.cx.log.restart_after(&base, self.cx.now_ns);
         self.retention.restart(log_start);

@@ -7,21 +7,19 @@
 
 use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
 use crate::base::limits::ENTRY_BYTES_MAX;
-use crate::entry::{
-    Configuration, Entry, Member, SealContext, encode_configuration, encode_whole_configuration,
-};
+use crate::entry::{Configuration, Entry, Member, SealContext, WholeConfiguration, encode_configuration};
 use crate::raft::{InForce, Membership, MembershipError, MembershipLog};
 
 /// The configuration in force and the committed one. All of them have the whole list of erasures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configurations {
     all: InForce<Configuration>,
-    committed: Entry,
+    committed: WholeConfiguration,
 }
 
 impl Configurations {
     /// `committed` has the oldest of them all.
-    pub const fn new(all: InForce<Configuration>, committed: Entry) -> Self {
+    pub const fn new(all: InForce<Configuration>, committed: WholeConfiguration) -> Self {
         Self { all, committed }
     }
 
@@ -40,8 +38,7 @@ impl Configurations {
     }
 
     pub fn commit(&mut self, entry: &Entry) {
-        let previous = self.committed();
-        self.committed = encode_whole_configuration(&entry.view(), Some(&previous))
+        self.committed = WholeConfiguration::read(&entry.view(), Some(&self.committed.configuration))
             .expect("the entry was read when it was appended");
         self.all.committed(entry.index());
     }
@@ -66,15 +63,15 @@ impl Configurations {
 
     /// The last committed configuration. The first one of a log counts as committed: `tercet format` writes it.
     pub fn committed(&self) -> Configuration {
-        self.committed.configuration().expect("the entry was read before it was applied")
+        self.committed.configuration.clone()
     }
 
     /// The id for clients. `None` before this node has committed it. `formatted` is the id in the data directory.
     pub fn id_for_clients(&self, formatted: ClusterId) -> Option<ClusterId> {
-        self.committed().id_for_clients(formatted)
+        self.committed.configuration.id_for_clients(formatted)
     }
 
-    pub const fn committed_entry(&self) -> &Entry {
+    pub const fn committed_entry(&self) -> &WholeConfiguration {
         &self.committed
     }
 }

@@ -528,7 +528,8 @@ mod tests {
         let id = EntryId::new(Term(0), LogIndex(1));
         let log = LogTail::new(LogPosition::START, Vec::new(), RecentChains::default(), 0, 0);
         let entry = encode_configuration(&log.next_context(id, 0, 0), &first).unwrap();
-        let configurations = Configurations::new(crate::raft::InForce::new(LogIndex(1), first), entry);
+        let committed = crate::entry::WholeConfiguration::read(&entry.view(), None).unwrap();
+        let configurations = Configurations::new(crate::raft::InForce::new(LogIndex(1), first), committed);
         let hard_state = StoredHardState { pins, ..StoredHardState::default() };
         Members::new(NodeId(3), Incarnation(7), configurations, hard_state, 0)
     }

@@ -606,7 +606,7 @@ impl Cluster {
         }
         let configurations =
             || self.nodes.iter().filter_map(SimNode::serving).map(|at| at.batcher.configurations());
-        let Some(newest) = configurations().max_by_key(|known| known.committed_entry().index()) else {
+        let Some(newest) = configurations().max_by_key(|known| known.committed_entry().header.index) else {
             return Vec::new();
         };
         let committed = newest.committed();
