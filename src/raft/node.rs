@@ -406,6 +406,11 @@ impl Raft {
         self.role
     }
 
+    /// Whether the leader has been silent for an election timeout, or is down.
+    pub const fn is_leader_suspected(&self) -> bool {
+        self.is_leader_suspected
+    }
+
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }

@@ -93,11 +93,6 @@ impl PositionStore {
         self.control.fetch_permissions(topic)
     }
 
-    /// Whether an erasure matches the event at this offset, if that has this topic and no key.
-    pub fn is_erased(&mut self, topic: &str, offset: u64) -> Result<bool, Error> {
-        self.control.is_erased(topic, Offset(offset))
-    }
-
     pub fn delete(&mut self, name: &str) -> Result<(), Error> {
         self.control.delete_consumer(name)
     }

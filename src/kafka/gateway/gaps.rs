@@ -94,11 +94,6 @@ impl Gaps {
         all.find(|gap| gap.contains(&offset)).map_or(offset, |gap| gap.end)
     }
 
-    /// From the partition's last scanned record to the end of the scan.
-    pub fn find_last_gap(&self, index: i32) -> Range<u64> {
-        self.partitions.get(index as usize).map_or(0..0, |partition| partition.quiet_from..self.until)
-    }
-
     /// Prepares a scan from `first` on. Readers need no gap that ends before `topic_start`.
     fn resume(&mut self, first: u64, created: &Created, topic_start: u64) {
         assert!(first >= self.until, "no event is scanned twice");

@@ -3,15 +3,11 @@
 //! The first two come from the high watermarks. The nodes find a time only for the log as a whole. So a search by time reads on
 //! from there to the partition's next record.
 //!
-//! All partitions end where their topic ends, and a control batch takes a reader there. Old clients take no such batch, so their
-//! partitions end after the last record.
-//!
 //! A request updates the account's high watermarks (`ends.rs`), and writes nothing to the cluster.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::account::{Account, TIMEOUT, read_error};
-use super::gaps::{Gaps, has_partitions};
 use super::partitions::Router;
 use super::warnings::warn;
 use crate::base::clock::NS_PER_MS;
@@ -24,12 +20,10 @@ use crate::kafka::wire::{Code, Partition};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
-const FIRST_STEP: u64 = 16_384;
 
 pub fn list_offsets<'a>(
     account: &Account,
     partitions: &[Partition<&'a str, i64>],
-    takes_empty_batches: bool,
 ) -> Vec<Partition<&'a str, Result<Found, Code>>> {
     let topics: Vec<_> = partitions.iter().filter(|it| it.check().is_ok()).map(|it| it.topic).collect();
     let updated = account.ends.update(&topics).map_err(|error| read_error(&error));
@@ -37,8 +31,7 @@ pub fn list_offsets<'a>(
         updated.and_then(|()| account.check_partition(asked))?;
         let at = |offset| Ok(Found { offset: Some(offset), timestamp_ms: None });
         match (time_ms, u64::try_from(time_ms)) {
-            (LATEST, _) if takes_empty_batches => at(account.ends.watermarks().end(topic)),
-            (LATEST, _) => at(find_end(account, topic, index).map_err(|error| read_error(&error))?),
+            (LATEST, _) => at(account.ends.watermarks().end(topic)),
             (EARLIEST, _) => at(account.ends.watermarks().start(topic)),
             (_, Ok(time_ms)) => find_time(account, topic, index, time_ms).map_err(|error| read_error(&error)),
             (_, Err(_)) => Err(Code::UnsupportedVersion),
@@ -48,37 +41,6 @@ pub fn list_offsets<'a>(
         .iter()
         .map(|it| it.with(it.check().map_err(|refusal| refusal.code).and_then(|()| find(it))))
         .collect()
-}
-
-/// The offset after the partition's last record, and at least the topic's start.
-fn find_end(account: &Account, topic: &str, index: i32) -> Result<u64, Error> {
-    let mut end = account.ends.watermarks().end(topic);
-    if !has_partitions(account, topic) && account.recall_partitions(topic).is_none_or(|count| count == 1) {
-        return Ok(end);
-    }
-    let start = account.ends.watermarks().start(topic).max(1);
-    let scanned = Gaps::read(account, topic)?.find_last_gap(index);
-    let mut router = Router::default();
-    // The last record is usually near the end, so the search goes backward in growing steps.
-    let mut step = FIRST_STEP;
-    while end > start.max(scanned.end) {
-        let first = end.saturating_sub(step).max(start).max(scanned.end);
-        let mut subscriber = account.subscribe_to_partitions(topic, &[index], first)?;
-        subscriber.end_before(end);
-        let mut found = None;
-        while let Some(event) = subscriber.next(TIMEOUT)? {
-            found = if router.route(account, &event)? == index { Some(event.offset + 1) } else { found };
-        }
-        if !subscriber.has_ended() {
-            return Err(Error::NoProgress { waiting: 1, waited: TIMEOUT });
-        }
-        if let Some(found) = found {
-            return Ok(found);
-        }
-        end = first;
-        step *= 8;
-    }
-    Ok(scanned.start.min(end).max(start))
 }
 
 /// The partition's first record that the leader has written at this time or later.

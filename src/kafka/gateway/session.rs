@@ -85,7 +85,7 @@ impl<'a> Session<'a> {
     }
 
     pub fn list_offset(&self, partition: Partition<&str, i64>) -> Result<Found, Code> {
-        list_offsets(&self.account, &[partition], true).remove(0).value
+        list_offsets(&self.account, &[partition]).remove(0).value
     }
 
     /// Joins, and ends the rebalance.

@@ -230,11 +230,7 @@ pub enum Request<'a> {
     Produce(Produce<'a>),
     Fetch(Fetch<'a>),
     /// With times in milliseconds; -1 is the latest offset, and -2 the earliest.
-    ListOffsets {
-        partitions: Partitions<'a, i64>,
-        /// Each client that fetches without control batches sends a version below 2.
-        takes_empty_batches: bool,
-    },
+    ListOffsets(Partitions<'a, i64>),
     FindCoordinator {
         group: &'a str,
         is_transactional: bool,
@@ -321,8 +317,7 @@ impl<'a> Request<'a> {
                 // Skips the replica id (4 bytes) and the isolation level (1), and in each partition the leader's epoch (4).
                 r.take(if version >= 2 { 5 } else { 4 })?;
                 let time = |r: &mut Reader<'a>| r.skip_if(version >= 4, 4).and_then(|()| r.i64());
-                let partitions = read_partitions(r, time)?.unwrap_or_default();
-                Self::ListOffsets { partitions, takes_empty_batches: version >= 2 }
+                Self::ListOffsets(read_partitions(r, time)?.unwrap_or_default())
             }
             Api::FindCoordinator => {
                 Self::FindCoordinator { group: r.string()?, is_transactional: version >= 1 && r.i8()? != 0 }

@@ -145,7 +145,7 @@ impl<C: Clock> Batcher<C> {
             LossCause::certain(format!("node {leader} is down"))
         } else if silent_ns >= self.cx.settings.election.election_timeout_ns()
             // This node's own timer has fired. Not each message of the leader restarts it.
-            || self.cx.raft.role() == Role::PreCandidate
+            || self.cx.raft.is_leader_suspected()
         {
             let reason = format!("no heartbeat for {} ms", silent_ns / NS_PER_MS);
             LossCause { reason, may_be_alive: self.members.is_linked(peer) }

@@ -310,8 +310,8 @@ impl Connection<'_> {
                     &topics::alter_configs(gateway, account, &resources, only_validates),
                 );
             }
-            Request::ListOffsets { partitions, takes_empty_batches } => {
-                response::list_offsets(w, &mut list_offsets(account, &partitions, takes_empty_batches))
+            Request::ListOffsets(partitions) => {
+                response::list_offsets(w, &mut list_offsets(account, &partitions))
             }
             Request::InitProducerId { is_transactional: true } => {
                 response::init_producer_id(w, Err(self.refuse_transactions().code));

@@ -55,12 +55,6 @@ fn each_partition_has_its_own_records_and_positions() {
     }
     assert_eq!(["t:0", "t:1", "t:2"].map(|of| client.list_offset(of, 1)), [Ok(2), Ok(3), Ok(-1)]);
 
-    assert_eq!(
-        ["t:0", "t:1", "t:2"].map(|of| client.list_offset(of, -1)),
-        [Ok(5), Ok(6), Ok(1)],
-        "for an old client"
-    );
-
     // These share one read of the topic.
     let mut from = [("t:0", 1), ("t:1", 4)];
     let mut read = [const { Vec::new() }; 2];
