@@ -6,7 +6,7 @@ mod script;
 mod deep {
     use std::time::Duration;
 
-    use tercet::base::limits::BATCH_EVENTS_MAX;
+    use tercet::base::limits::WRITES_MAX;
     use tercet::{Cluster, Durability, Event, Node, ServiceOutput, Settings, StartAt, StoredEvent};
 
     use super::script::{Script, run_script};
@@ -19,7 +19,7 @@ mod deep {
         client.publisher("p").expect("a leader").publish(Event::new("jobs", "a")).expect("a leader");
         let mut consumer = client.consumer("c", StartAt::Earliest, "jobs").expect("a leader");
         let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("a job");
-        (0..BATCH_EVENTS_MAX).try_for_each(|key| outputs.put("rows", key.to_string(), "")).expect("they fit");
+        (0..WRITES_MAX).try_for_each(|key| outputs.put("rows", key.to_string(), "")).expect("they fit");
         let error = outputs.cancel("due", "a").expect_err("one too many").to_string();
         assert!(error.contains("each put, delete, timer and cancel counts"), "{error}");
     }
@@ -67,7 +67,7 @@ mod deep {
         let _node = start_node(dir.path(), &address);
         let cluster = Cluster::new(&address).expect("an address");
         let mut publisher = cluster.publisher("service-test").expect("a leader");
-        let mut log = cluster.subscribe(StartAt::Earliest, "").expect("a node");
+        let mut log = cluster.subscribe_to(StartAt::Earliest, &["*", "tercet.later.*"]).expect("a node");
         run_script(|script| {
             for (number, (topic, body)) in (0..1000).zip(INPUTS.iter().cycle()) {
                 let id = (number % 950).to_string();
