@@ -97,9 +97,9 @@ pub use row::{
     TimeAttribute, check_key,
 };
 pub use row_time::{
-    ClockTimes, ERASURES_TOPIC, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, UNNAMED_PREFIX,
-    delayed_attributes, encode_delayed, is_internal_topic, is_time_attribute, key_of_timer, matches_prefix,
-    strip_later, target_topic,
+    ClockTimes, DELETED_TOPICS_TABLE, ERASURES_TOPIC, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime,
+    TIMERS_PRODUCER, UNNAMED_PREFIX, delayed_attributes, encode_delayed, is_internal_topic,
+    is_time_attribute, key_of_timer, matches_prefix, strip_later, target_topic,
 };
 pub use seal::{
     SealContext, WholeConfiguration, encode_advance, encode_begin_tables, encode_comparison,

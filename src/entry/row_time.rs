@@ -19,6 +19,8 @@ pub const EXPIRED_ATTRIBUTE: &str = "tercet.expired";
 pub const LATER_PREFIX: &str = "tercet.later.";
 /// An empty event here follows an erasure in a cluster with a service.
 pub const ERASURES_TOPIC: &str = "tercet.erasures";
+/// A gateway for Kafka erases each topic that has a row in this table.
+pub const DELETED_TOPICS_TABLE: &str = "kafka/deleted-topics";
 /// If the user gives a timer no name, the client generates a name with this prefix.
 pub const UNNAMED_PREFIX: &str = "~";
 /// The producer of the leader's deletes and delayed events. It has the id of the tables, and its sequences are its offsets.

@@ -118,7 +118,7 @@ pub enum ArchiveQuestion<'a> {
     Passing { consumer: &'a str, partitions: u64 },
     /// The consumers that may read a topic, with names after `after`. The reply is the message `consumers`.
     Consumers { topic: &'a str, after: &'a str },
-    /// Whether an erasure matches this event. Only the leader answers.
+    /// Whether an erasure matches this event. It is for the command of release 0.5, if it gets the rules without their erasures. Only the leader answers.
     Erased { topic: &'a str, offset: Offset, has_key: bool, key: &'a [u8] },
     /// The offset before which the archived events have this age, by the log's time. Only the leader answers.
     Aged { age_ns: u64 },

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::topics::TopicFilter;
-use crate::entry::{RETRY_SUFFIX, consumer_of, strip_later};
+use crate::entry::{DELETED_TOPICS_TABLE, RETRY_SUFFIX, consumer_of, strip_later};
 
 /// What the clients file says about one client.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -28,7 +28,10 @@ pub type Clients = BTreeMap<String, ClientPermissions>;
 impl ClientPermissions {
     /// The table with the timers of a topic has the permissions of that topic.
     pub fn may_publish(&self, topic: &str) -> bool {
-        self.publish.iter().any(|allowed| allowed.matches(strip_later(topic)))
+        let table = strip_later(topic);
+        // Only an administrator may cause an erasure.
+        self.publish.iter().any(|allowed| allowed.matches(table))
+            && (self.is_admin || table != DELETED_TOPICS_TABLE)
     }
 
     /// Whether one of the patterns covers the whole filter.
@@ -46,5 +49,22 @@ impl ClientPermissions {
             producer.rsplit_once('/').map(|(start, _)| start).filter(|start| start.ends_with(RETRY_SUFFIX));
         let is_listed = |name: &str| self.producers.iter().any(|allowed| allowed == name);
         is_own || is_listed(producer) || is_listed(whole) || retrying.is_some_and(is_listed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ClientPermissions, TopicFilter};
+
+    #[test]
+    fn only_administrators_mark_topics_as_deleted() {
+        for is_admin in [false, true] {
+            let publish = vec![TopicFilter::parse("kafka/*").unwrap()];
+            let client = ClientPermissions { publish, is_admin, ..ClientPermissions::default() };
+            assert_eq!(
+                ["kafka/topics", "kafka/deleted-topics"].map(|it| client.may_publish(it)),
+                [true, is_admin]
+            );
+        }
     }
 }

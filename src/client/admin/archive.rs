@@ -84,16 +84,6 @@ impl Admin {
         })
     }
 
-    /// Whether an erasure matches the event at this offset, if that has this topic and no key.
-    pub(in super::super) fn is_erased(&mut self, topic: &str, offset: Offset) -> Result<bool, Error> {
-        self.ask_archive(ArchiveQuestion::Erased { topic, offset, has_key: false, key: &[] }, |answer| {
-            match answer {
-                ArchiveAnswer::Erased { is_erased } => Some(Verdict::Done(*is_erased)),
-                _ => None,
-            }
-        })
-    }
-
     pub(in super::super) fn ask_archive<T>(
         &mut self,
         question: ArchiveQuestion<'_>,

@@ -14,7 +14,7 @@ use crate::base::text::shown;
 use crate::client::{Change, Cluster, Error, Row, StartAt};
 
 /// Kafka allows no topic with this name, so Kafka clients don't see the table. The value of a row is the start as a decimal number.
-pub const TABLE: &str = "kafka/deleted-topics";
+pub const TABLE: &str = crate::entry::DELETED_TOPICS_TABLE;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Deletion {
@@ -28,7 +28,11 @@ pub struct Deletion {
 const CHANGES_EVENTS_MAX: u64 = 100_000;
 
 #[derive(Clone, Default, Debug)]
-pub struct Deletions(HashMap<String, Deletion>);
+pub struct Deletions {
+    rows: HashMap<String, Deletion>,
+    /// No topic without a row was deleted after this offset.
+    forgotten_to: u64,
+}
 
 impl Deletion {
     /// `None`: the value is no number, or is beyond the row's own offset. Such a start would hide records from after the deletion.
@@ -50,7 +54,10 @@ impl Deletion {
 }
 
 /// The new rows, in the order of the log. `None`: the row is deleted.
-pub struct Changes(Vec<(String, Option<Deletion>)>);
+pub struct Changes {
+    rows: Vec<(String, Option<Deletion>)>,
+    end: u64,
+}
 
 impl Changes {
     /// `None`: read the whole table.
@@ -70,7 +77,7 @@ impl Changes {
                 };
                 all.push((String::from_utf8_lossy(&key).into_owned(), deletion));
             }
-            Ok(subscriber.has_ended().then_some(Self(all)))
+            Ok(subscriber.has_ended().then_some(Self { rows: all, end: offsets.end }))
         };
         match read() {
             Err(Error::Trimmed { .. } | Error::EventsLost { .. }) => Ok(None),
@@ -80,22 +87,25 @@ impl Changes {
 }
 
 impl Deletions {
-    pub fn apply(&mut self, Changes(changes): Changes) {
-        for (topic, deletion) in changes {
+    pub fn apply(&mut self, Changes { rows, end }: Changes) {
+        for (topic, deletion) in rows {
             match deletion {
                 // The whole table can have been read after this change.
                 Some(new) if self.find(&topic).is_some_and(|known| known.offset > new.offset) => {}
-                Some(new) => drop(self.0.insert(topic, new)),
-                None => drop(self.0.remove(&topic)),
+                Some(new) => drop(self.rows.insert(topic, new)),
+                None => {
+                    self.rows.remove(&topic);
+                    self.forgotten_to = end;
+                }
             }
         }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, Deletion)> {
-        self.0.iter().map(|(topic, deletion)| (topic.as_str(), *deletion))
+        self.rows.iter().map(|(topic, deletion)| (topic.as_str(), *deletion))
     }
 
-    pub fn read(cluster: &Cluster) -> Result<Self, Error> {
+    pub fn read(cluster: &Cluster, log_end: u64) -> Result<Self, Error> {
         let rows = cluster.table(TABLE)?.list("")?;
         let mut all = HashMap::new();
         for row in rows {
@@ -108,12 +118,17 @@ impl Deletions {
                 )),
             }
         }
-        Ok(Self(all))
+        Ok(Self { rows: all, forgotten_to: log_end })
     }
 
     /// The last deletion of this topic.
     pub fn find(&self, topic: &str) -> Option<Deletion> {
-        self.0.get(topic).copied()
+        self.rows.get(topic).copied()
+    }
+
+    /// This number rises with each deletion of the topic, and sometimes without one.
+    pub fn generation(&self, topic: &str) -> u64 {
+        self.find(topic).map_or(self.forgotten_to, |deletion| deletion.offset)
     }
 
     /// Zero: the topic was not deleted since the log's start.

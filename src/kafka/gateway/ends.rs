@@ -282,7 +282,8 @@ impl Ends {
     /// Brings the deleted topics up to date, if the count has shown a change. So readers seldom wait for the tables.
     fn update_deletions(&self, updater: &mut Updater) -> Result<(), Error> {
         let stale_from = self.watermarks().deletions_stale_from;
-        if let Some(first) = stale_from {
+        // After a refusal, the earlier rows are missing too.
+        if let Some(first) = stale_from.map(|first| if updater.are_deletions_refused { 0 } else { first }) {
             updater.are_deletions_refused = match self.read_deletions(first) {
                 Ok(()) => false,
                 Err(Error::Refused { .. }) => true,
@@ -321,7 +322,7 @@ impl Ends {
         match Changes::read(&self.cluster, stale_from..log_end)? {
             Some(changes) => Arc::make_mut(&mut self.watermarks.write().deletions).apply(changes),
             None => {
-                let all = Deletions::read(&self.cluster)?;
+                let all = Deletions::read(&self.cluster, log_end)?;
                 self.watermarks.write().deletions = Arc::new(all);
             }
         }

@@ -148,8 +148,8 @@ pub struct Gateway {
     /// The number of Produce requests that have no response yet. `stop` waits for them.
     unanswered: AtomicUsize,
     is_stopping: AtomicBool,
-    /// The topics that release 0.5 has deleted are erased.
-    has_added_erasures: AtomicBool,
+    /// The rows of deleted topics up to this offset have their erasures.
+    erased_to: Mutex<u64>,
     pauses: Pauses,
     /// Notices if the cluster uses offsets again, for example after a restore. The gateway must then end, or readers would skip events.
     reset_guard: Arc<ResetGuard>,
@@ -186,7 +186,7 @@ impl Gateway {
             expanded: Budget::new(EXPANDED_BYTES),
             unanswered: AtomicUsize::new(0),
             is_stopping: AtomicBool::new(false),
-            has_added_erasures: AtomicBool::new(false),
+            erased_to: Mutex::default(),
             pauses: Pauses::new(cluster.now()),
             reset_guard,
             counts: Counts::default(),
@@ -281,9 +281,8 @@ impl Gateway {
         let Some(administrator) = candidates.find(|account| account.check_administrator().is_ok()) else {
             return;
         };
-        match topics::tidy_deletions(administrator, !self.has_added_erasures.load(Ordering::Relaxed)) {
-            Ok(()) => self.has_added_erasures.store(true, Ordering::Relaxed),
-            Err(error) => warnings::warn(format_args!("cannot erase or forget the deleted topics: {error}")),
+        if let Err(error) = topics::tidy_deletions(administrator, &mut self.erased_to.lock()) {
+            warnings::warn(format_args!("cannot erase or forget the deleted topics: {error}"));
         }
     }
 

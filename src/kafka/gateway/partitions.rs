@@ -14,28 +14,28 @@ use crate::kafka::wire::{Partition, filter_partitions, find_partition};
 impl Account {
     /// `None`: no client has created the topic.
     pub fn read_created(&self, topic: &str) -> Result<Option<Created>, Error> {
-        let start = self.find_start(topic);
+        let generation = self.find_generation(topic);
         let created = self.with_rights(topic, Needs::ReadOrPublish, |acting| acting.created.read(topic))?;
-        self.counts.set(topic, start, created.as_ref().map(|created| created.partitions));
+        self.counts.set(topic, generation, created.as_ref().map(|created| created.partitions));
         Ok(created)
     }
 
     /// A login that may read nothing follows the deletions only through the gateway's account.
-    fn find_start(&self, topic: &str) -> u64 {
+    fn find_generation(&self, topic: &str) -> u64 {
         self.gateway_and_own()
-            .map(|acting| acting.ends.watermarks().deletions.start(topic))
+            .map(|acting| acting.ends.watermarks().deletions.generation(topic))
             .max()
             .unwrap_or(0)
     }
 
     /// Remembers a count that a client gets.
     pub fn note_partitions(&self, topic: &str, partitions: i32) {
-        self.counts.set(topic, self.find_start(topic), Some(partitions));
+        self.counts.set(topic, self.find_generation(topic), Some(partitions));
     }
 
     /// The topic has at least this many partitions. `None`: it is not known to exist.
     pub fn recall_partitions(&self, topic: &str) -> Option<i32> {
-        self.counts.get(topic, self.find_start(topic))
+        self.counts.get(topic, self.find_generation(topic))
     }
 
     /// Reads these partitions from an offset on. Events of other partitions can arrive too, so a [`Router`] must check each one.

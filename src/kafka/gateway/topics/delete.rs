@@ -1,6 +1,6 @@
 //! DeleteTopics.
 //!
-//! A deletion has six steps. It deletes the topic's producers, erases its events, and stores the new start offset (`deletions.rs`). It
+//! A deletion has six steps. It erases the topic's events, deletes its producers, and stores the new start offset (`deletions.rs`). It
 //! deletes the positions of groups with the gaps of the partitions. Then it stops the archive rule that a client has made (`rules.rs`),
 //! and removes the topic's row (`created.rs`).
 //!
@@ -81,15 +81,21 @@ fn delete_one(
     if let Some(reason) = find_rows(&account.cluster.tables()?, topic) {
         return Err(Code::PolicyViolation.because(reason));
     }
-    // Clients of deleted producers send their open batches again. The producers go first, so that the first copies are before `start`.
-    delete_producers(account, topic, check_age)?;
-    let start = account.cluster.last_offset()?.unwrap_or(0) + 1;
-    check_age()?;
-    *has_written = true;
-    erase(&account.cluster, topic, start).map_err(|error| match error {
+    let mut erase_all = || {
+        let start = account.cluster.last_offset()?.unwrap_or(0) + 1;
+        check_age()?;
+        *has_written = true;
+        erase(&account.cluster, topic, start).map(|()| start)
+    };
+    // The nodes can refuse an erasure, so one comes before all other changes.
+    let mut start = erase_all().map_err(|error| match error {
         Error::NeedsUpgrade { text } => Code::PolicyViolation.because(text),
         error => error.into(),
     })?;
+    // Clients of deleted producers send their open batches again. The first copies must be before `start`.
+    if delete_producers(account, topic, check_age)? {
+        start = erase_all()?;
+    }
     let deletion = Deletion::store(&account.cluster, topic, start)?;
     assert!(deletion.start >= start, "a deletion hides all records from before its request");
     tracing::info!("the topic '{topic}' is deleted, so its events before offset {start} are erased");
@@ -122,12 +128,13 @@ fn list_positions(account: &Account, topic: &str) -> Result<Vec<ConsumerStatus>,
     Ok(consumers)
 }
 
-/// Deletes the topic's idempotent producers. Afterwards each client can begin at sequence 0, or continue.
+/// Deletes the topic's idempotent producers. Afterwards each client can begin at sequence 0, or continue. Returns whether there were any.
 fn delete_producers(
     account: &Account,
     topic: &str,
     check_age: impl Fn() -> Result<(), Error>,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
+    let mut has_found = false;
     for producer in account.cluster.producers()? {
         let name = &producer.name;
         // Gateways open their producers with the flag `is_anonymous`, although these producers have names.
@@ -135,11 +142,12 @@ fn delete_producers(
             && account_prefixes(name).any(|prefix| producers::is_of_topic(prefix, name, topic))
         {
             check_age()?;
+            has_found = true;
             match account.cluster.delete_producer(name) {
                 Ok(_) | Err(Error::UnknownProducer { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
     }
-    Ok(())
+    Ok(has_found)
 }

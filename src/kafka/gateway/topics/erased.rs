@@ -1,7 +1,8 @@
 //! The erasures of deleted topics, and the end of their rows (`deletions.rs`).
 //!
-//! Release 0.5 wrote such a row without an erasure. So a gateway that may delete topics adds the missing erasures once after its start.
-//! Each one ends at the start offset in the row, because the topic can exist again.
+//! A gateway of release 0.5 writes such a row without an erasure. So a gateway that may delete topics repeats the erasure of each row once,
+//! which changes nothing if it exists. It ends at the start offset in the row, because the topic can exist again. Nodes let only
+//! administrators write these rows.
 
 use std::sync::Arc;
 
@@ -29,13 +30,15 @@ pub(super) fn find_rows(tables: &[TableStatus], topic: &str) -> Option<&'static 
     tables.iter().filter(|table| table.rows > 0).find_map(describe)
 }
 
-/// Removes the rows that no gateway needs. With `adds_erasures`, it first erases the topics of all rows. It needs an administrator.
-pub fn tidy_deletions(account: &Account, adds_erasures: bool) -> Result<(), Error> {
+/// Erases the topics of the rows after the offset `erased_to`, and moves that offset on. Removes the rows that no gateway needs. It needs an
+/// administrator.
+pub fn tidy_deletions(account: &Account, erased_to: &mut u64) -> Result<(), Error> {
     let Account { cluster, ends, .. } = account;
     ends.update(&[])?;
     let log_start = ends.watermarks().log_start;
     let deletions = Arc::clone(&ends.watermarks().deletions);
-    let mut due = Vec::from_iter(deletions.iter().filter(|(_, it)| adds_erasures || it.start <= log_start));
+    let mut due =
+        Vec::from_iter(deletions.iter().filter(|(_, it)| it.offset > *erased_to || it.start <= log_start));
     if due.is_empty() {
         return Ok(());
     }
@@ -44,18 +47,16 @@ pub fn tidy_deletions(account: &Account, adds_erasures: bool) -> Result<(), Erro
     let tables = cluster.tables()?;
     let mut table = cluster.table(deletions::TABLE)?;
     for (topic, Deletion { start, offset }) in due {
-        let is_stored = ends.watermarks().first_stored(topic) < start;
-        let has_old_events =
-            is_stored && !account.with_store(topic, |store| store.is_erased(topic, start - 1))?;
-        if has_old_events && (!adds_erasures || find_rows(&tables, topic).is_some()) {
-            continue;
-        }
-        if has_old_events {
+        let has_old_events = ends.watermarks().first_stored(topic) < start;
+        // Release 0.5 has also deleted tables. Their rows go on hiding the old events from Kafka clients.
+        let must_stay = has_old_events && find_rows(&tables, topic).is_some();
+        if has_old_events && !must_stay {
             erase(cluster, topic, start)?;
         }
-        if start <= log_start {
+        if start <= log_start && !must_stay {
             has_no_conflict(table.delete_if(topic, offset))?;
         }
+        *erased_to = offset.max(*erased_to);
     }
     Ok(())
 }

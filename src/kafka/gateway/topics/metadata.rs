@@ -37,7 +37,7 @@ pub fn metadata<'a>(
             }
             // Without its partitions, a group would rebalance to nothing.
             Err(Code::RequestTimedOut) => {
-                let known = account.recall_partitions(&name).ok_or(Code::LeaderNotAvailable);
+                let known = account.counts.get_last(&name).ok_or(Code::LeaderNotAvailable);
                 known.map(|partitions| Layout { partitions, leader: None })
             }
             Err(code) => Err(code),

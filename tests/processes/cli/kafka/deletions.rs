@@ -38,11 +38,12 @@ fn deleted_topic_is_empty_at_all_gateways() {
 #[test]
 fn deletion_of_the_previous_release_is_erased_up_to_its_start() {
     let cluster = TestCluster::start(1);
-    cluster.publish("old\n");
-    tercet(&cluster, "table put kafka/deleted-topics t 2").expect_code(0);
-    cluster.publish("new\n");
+    cluster.publish("old\nerased\n");
     tercet(&cluster, "table put prices tea 3").expect_code(0);
-    tercet(&cluster, "table put kafka/deleted-topics prices 5").expect_code(0);
+    tercet(&cluster, "table put kafka/deleted-topics prices 4").expect_code(0);
+    tercet(&cluster, "table put kafka/deleted-topics t 3").expect_code(0);
+    cluster.publish("new\n");
+    tercet(&cluster, "topic erase t --offset 2 --yes").expect_code(0);
     tercet(&cluster, "table put other secret 1").expect_code(0);
     tercet(&cluster, "topic erase other --key secret --yes").expect_code(0);
     let _gateway = Gateway::start_with_all_options(&cluster);
@@ -57,14 +58,29 @@ fn row_of_a_deletion_goes_with_the_old_records() {
     let mut gateway = Gateway::start_with_all_options(&cluster);
     tercet(&cluster, "topic keep t* --for 1h").expect_code(0);
     cluster.publish("old\n");
-    assert_eq!(gateway.connect().delete("t"), Ok(()));
-    cluster.wait_deleted(2);
+    let other = Gateway::start(&cluster);
+    assert_eq!(other.connect().create_divided("u", 3), Ok(()));
+    assert_eq!(other.connect().partitions("u"), Ok(vec![0; 3]));
+    assert_eq!(["t", "u"].map(|topic| gateway.connect().delete(topic)), [Ok(()); 2]);
+    assert_eq!(gateway.connect().create_divided("u", 2), Ok(()));
     let mut rows = client(&cluster).table("kafka/deleted-topics").unwrap();
     wait_for("no row", || rows.list("").unwrap().is_empty().then_some(()));
+    assert_eq!(other.connect().produce("u:2", &batch(&["a"])), Err(3), "the old count is forgotten");
     assert_eq!(gateway.connect().look_up("t"), Err(3));
     gateway.restart();
     assert_eq!(gateway.connect().look_up("t"), Err(3));
     assert_eq!(bodies(&cluster, "t"), [""; 0]);
+}
+
+#[test]
+fn refused_deletion_changes_nothing() {
+    let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 9);
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let mut admin = gateway.connect();
+    assert_eq!(admin.produce("t", &stamped(0, &["stays"])), Ok(1));
+    assert_eq!(admin.delete("t"), Err(44));
+    assert_eq!(admin.produce("t", &stamped(0, &["stays"])), Ok(1), "the producer is still known");
+    assert_eq!(bodies(&cluster, "t"), ["stays"]);
 }
 
 #[test]
