@@ -232,9 +232,16 @@ struct Sample {
 }
 
 /// When events were written, in the log's time. Older samples are further apart, so that each age is accurate to 3 %.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct WriteTimes {
     samples: VecDeque<Sample>,
+}
+
+impl Default for WriteTimes {
+    /// The list never grows later, because that can need a system call.
+    fn default() -> Self {
+        Self { samples: VecDeque::with_capacity(Self::SAMPLES_MAX) }
+    }
 }
 
 impl WriteTimes {
@@ -270,7 +277,7 @@ impl WriteTimes {
             .iter()
             .map(|segment| Sample { first: segment.log_start.offset, log_time_ns: segment.log_time_ns });
         let older = older.take_while(|sample| newer.is_none_or(|newer| sample.first < newer.first));
-        self.samples = older.chain(std::mem::take(&mut self.samples)).collect();
+        Vec::from_iter(older).into_iter().rev().for_each(|sample| self.samples.push_front(sample));
     }
 
     fn thin_out(&mut self, now_ns: u64) {
