@@ -263,6 +263,7 @@ impl Groups<'_> {
             return Err(Code::GroupAuthorizationFailed);
         }
         let name = self.resolve(id)?;
+        self.gateway.coordinator.remove_stale(&self.gateway.brokers);
         if self.gateway.coordinator.positions(&name).is_some() {
             return Err(Code::NonEmptyGroup);
         }

@@ -40,7 +40,7 @@ pub fn describe_configs<'a, 'r>(
         let mut configs = match query.resource_type {
             TOPIC_RESOURCE => answers.answer(query.name, || describe_topic(gateway, account, query.name)),
             BROKER_RESOURCE => Ok(BROKER_CONFIGS.map(|(name, value)| fixed(name, value)).into()),
-            _ => Ok(Vec::new()),
+            _ => Err(Code::InvalidRequest.because("only topics and brokers have settings")),
         };
         if let Ok(all) = &mut configs {
             all.retain(|config| query.keys.is_empty() || query.keys.contains(&config.name));

@@ -106,6 +106,17 @@ fn compacted_topic_is_kept_for_ever() {
 }
 
 #[test]
+fn settings_of_a_group_are_refused() {
+    const GROUP_RESOURCE: i8 = 32;
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start(&cluster);
+    let mut client = gateway.connect();
+    let describe = tercet::kafka::wire::Api::DescribeConfigs;
+    client.send(&super::raw::request(describe, 1, |w| w.i32(1).i8(GROUP_RESOURCE).string("g").i32(-1).i8(0)));
+    assert_eq!(client.receive(|r| r.take(8).and_then(|_| r.i16())), 42);
+}
+
+#[test]
 fn settings_show_what_applies() {
     let hour_ns = Some(3600 * tercet::base::clock::NS_PER_S);
     for (age_ns, bytes, shown) in
