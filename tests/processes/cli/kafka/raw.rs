@@ -225,9 +225,13 @@ impl Client {
     pub fn read(&mut self, topic: &str, mut offset: u64, count: usize) -> Vec<(u64, String)> {
         let mut all = Vec::new();
         wait_for("records", || {
-            all.extend(self.fetch(topic, offset).ok()?.0);
-            offset = all.last().map_or(offset, |last| last.0 + 1);
-            (all.len() >= count).then_some(())
+            // Only an empty response is followed by a pause.
+            while all.len() < count {
+                let records = self.fetch(topic, offset).ok()?.0;
+                offset = records.last()?.0 + 1;
+                all.extend(records);
+            }
+            Some(())
         });
         all
     }
