@@ -178,6 +178,8 @@ impl Core {
                 return self.push_as_it_is(&event.with_attributes(&attributes), false);
             }
         }
+        let event =
+            &event.with_timestamp_unix_ns(event.timestamp_unix_ns.unwrap_or_else(|| self.system.unix_ns()));
         let is_copy_of_call = event.attributes.iter().any(|(name, _)| *name == REPLY_ATTRIBUTE);
         let sequence = if self.calls.is_some() || is_copy_of_call {
             push_call_or_copy(self.calls.as_deref(), &mut self.outbox, event, self.event_bytes_max)?
