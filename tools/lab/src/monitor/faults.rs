@@ -32,7 +32,7 @@ pub type Heal = Box<dyn FnOnce(&mut Lab) -> LabResult<()>>;
 
 pub struct Fault {
     pub name: &'static str,
-    /// What `tercet status` must say. Empty: the fault is over too soon.
+    /// What `tercet status` must say. Empty: the fault is over too soon, or hides the status.
     pub note: &'static str,
     pub playbook: &'static str,
     /// The alerts that must fire.
@@ -49,6 +49,34 @@ const fn fault(
     inject: fn(&mut Lab) -> LabResult<Option<Heal>>,
 ) -> Fault {
     Fault { name, note, playbook, alerts, inject, needs: "" }
+}
+
+/// A node that allows plaintext still has clients, and reaches the other nodes, which have no certificates.
+fn expire_certificate(lab: &mut Lab, allows_plaintext: bool) -> LabResult<Option<Heal>> {
+    let victim = lab.victim();
+    let dir = lab.victim().data_dir.with_extension("certificates");
+    let config = victim.config.to_string_lossy();
+    let output = dir.to_string_lossy();
+    victim.run(&["certs", "--config", &config, "--output", &output])?;
+    let id = lab.victim.to_string();
+    let issued = Command::new("sh").args(["-c", ISSUE_EXPIRED, "sh", &id]).current_dir(&dir).output()?;
+    if !issued.status.success() {
+        fs::remove_dir_all(dir)?;
+        return Ok(None);
+    }
+    victim.change_settings(|settings| {
+        let security = &mut settings.security;
+        security.tls_cert = Some(dir.join("cert.pem"));
+        security.tls_key = Some(dir.join("key.pem"));
+        security.tls_ca = Some(dir.join("ca.pem"));
+        security.allow_plaintext = allows_plaintext;
+    })?;
+    lab.restart_victim()?;
+    heal(move |lab| {
+        lab.victim().change_settings(|settings| settings.security = SecuritySettings::default())?;
+        lab.restart_victim()?;
+        Ok(fs::remove_dir_all(dir)?)
+    })
 }
 
 pub const FAULTS: &[Fault] = &[
@@ -146,40 +174,16 @@ pub const FAULTS: &[Fault] = &[
         needs: "the program openssl",
         ..fault(
             "expired certificate",
-            (
-                "its certificate has expired",
-                "certificates.md",
-                &["TercetNodeRefusesClients", "TercetCertificateExpires"],
-            ),
-            |lab| {
-                let victim = lab.victim();
-                let dir = lab.victim().data_dir.with_extension("certificates");
-                let config = victim.config.to_string_lossy();
-                let output = dir.to_string_lossy();
-                victim.run(&["certs", "--config", &config, "--output", &output])?;
-                let id = lab.victim.to_string();
-                let issued =
-                    Command::new("sh").args(["-c", ISSUE_EXPIRED, "sh", &id]).current_dir(&dir).output()?;
-                if !issued.status.success() {
-                    return Ok(None);
-                }
-                victim.change_settings(|settings| {
-                    let security = &mut settings.security;
-                    security.tls_cert = Some(dir.join("cert.pem"));
-                    security.tls_key = Some(dir.join("key.pem"));
-                    security.tls_ca = Some(dir.join("ca.pem"));
-                    // The other nodes have no certificates.
-                    security.allow_plaintext = true;
-                })?;
-                lab.restart_victim()?;
-                heal(move |lab| {
-                    lab.victim()
-                        .change_settings(|settings| settings.security = SecuritySettings::default())?;
-                    lab.restart_victim()?;
-                    Ok(fs::remove_dir_all(dir)?)
-                })
-            },
+            ("its certificate has expired", "certificates.md", &["TercetCertificateExpires"]),
+            |lab| expire_certificate(lab, true),
         )
+    },
+    // The lab has no certificate, so it gets no status from this node.
+    Fault {
+        needs: "the program openssl",
+        ..fault("refused clients", ("", "", &["TercetNodeRefusesClients"]), |lab| {
+            expire_certificate(lab, false)
+        })
     },
     fault("client flood", ("it accepts no more", "too-many-clients.md", &["TercetTooManyClients"]), |lab| {
         lab.victim().change_settings(|settings| settings.limits.connections_max = CLIENTS_MAX)?;
