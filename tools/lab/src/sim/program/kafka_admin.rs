@@ -90,7 +90,8 @@ impl Admin<'_> {
     }
 
     fn check_erasure(&self, filled_until: Option<u64>) {
-        let (Some(last), Ok(state)) = (filled_until, self.cluster.archive_state()) else { return };
+        let Some(last) = filled_until else { return };
+        let Ok(state) = self.cluster.archive_state() else { return };
         let selector = Erased::All.hash(DELETED_TOPIC).selector;
         // The rules drop an erasure when no node has its events.
         let is_erased = last < state.log_start.0
