@@ -608,13 +608,13 @@ fn interrupt_saves(cluster: &mut Cluster) -> Result<(), Violation> {
     };
     let count_saves = |cluster: &Cluster| count(cluster, "service_states_saved");
     let mut has_interrupted = false;
-    for round in 0..20 {
-        // The leader can be cut off before the first part of the save, or after the last one.
+    for round in 0..60 {
+        // In most rounds, the leader is cut off before the first part of the save, or after the last one.
         if round >= 4 && has_interrupted {
             break;
         }
         cluster.reach("a save", |cluster| cluster.nodes.iter().any(is_saver))?;
-        cluster.run_for(round * 300_000)?;
+        cluster.run_for(round % 20 * 300_000)?;
         let old = cluster.reach_leader()?;
         cluster.isolate_only(old);
         cluster
