@@ -14,10 +14,17 @@ use crate::base::ids::LogIndex;
 const KEPT_MAX: usize = 8192;
 
 /// Chain values by index, up to the end of the log.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct RecentChains {
     values: VecDeque<u64>,
     last: LogIndex,
+}
+
+impl Default for RecentChains {
+    /// The list never grows later, because that can need a system call.
+    fn default() -> Self {
+        Self { values: VecDeque::with_capacity(KEPT_MAX), last: LogIndex::ZERO }
+    }
 }
 
 impl RecentChains {
