@@ -21,6 +21,7 @@ use super::counts::KnownCounts;
 use super::created::CreatedTopics;
 use super::ends::Ends;
 use super::facts::KnownFacts;
+use super::known_ends::KnownEnds;
 use super::reset_guard::ResetGuard;
 use super::warnings::warn;
 use crate::base::checksum::hash64;
@@ -44,6 +45,7 @@ pub struct Account {
     pub ends: Arc<Ends>,
     pub created: CreatedTopics,
     pub counts: KnownCounts,
+    pub known_ends: KnownEnds,
     pub facts: KnownFacts,
     /// The topics that the nodes have already let this account publish. `produce.rs` sends the first batch for any other topic alone.
     pub writable: AllowedTopics,
@@ -113,6 +115,7 @@ impl Account {
             )),
             created: CreatedTopics::new(&cluster),
             counts: KnownCounts::default(),
+            known_ends: KnownEnds::default(),
             facts: KnownFacts::new(&cluster),
             writable: AllowedTopics::new(&cluster),
             cluster,

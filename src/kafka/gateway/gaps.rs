@@ -19,6 +19,7 @@ use super::Gateway;
 use super::account::{Account, Needs, Scans, TIMEOUT, unless_refused};
 use super::created::{Created, has_no_conflict};
 use super::facts::SETTINGS_AGE_MAX;
+use super::known_ends::PartitionEnds;
 use super::partitions::Router;
 use crate::client::{Cluster, Error, Read, ReadFrom, StartAt};
 use crate::entry::Passing;
@@ -92,6 +93,10 @@ impl Gaps {
         };
         let mut all = earlier.iter().cloned().chain(std::iter::once(*quiet_from..self.until));
         all.find(|gap| gap.contains(&offset)).map_or(offset, |gap| gap.end)
+    }
+
+    pub fn to_ends(&self) -> PartitionEnds {
+        PartitionEnds { until: self.until, ends: self.partitions.iter().map(|it| it.quiet_from).collect() }
     }
 
     /// Prepares a scan from `first` on. Readers need no gap that ends before `topic_start`.

@@ -1,6 +1,6 @@
-//! ListOffsets: the first and the last offset of a topic, and the search by time.
+//! ListOffsets: the first and the last offset of a partition, and the search by time.
 //!
-//! The first two come from the high watermarks. The nodes find a time only for the log as a whole. So a search by time reads on
+//! The first comes from the high watermarks, and the last from `partition_ends.rs`. The nodes find a time only for the log as a whole. So a search by time reads on
 //! from there to the partition's next record.
 //!
 //! A request updates the account's high watermarks (`ends.rs`), and writes nothing to the cluster.
@@ -31,7 +31,9 @@ pub fn list_offsets<'a>(
         updated.and_then(|()| account.check_partition(asked))?;
         let at = |offset| Ok(Found { offset: Some(offset), timestamp_ms: None });
         match (time_ms, u64::try_from(time_ms)) {
-            (LATEST, _) => at(account.ends.watermarks().end(topic)),
+            (LATEST, _) => {
+                at(account.find_partition_end(topic, index).map_err(|error| read_error(&error))?)
+            }
             (EARLIEST, _) => at(account.ends.watermarks().start(topic)),
             (_, Ok(time_ms)) => find_time(account, topic, index, time_ms).map_err(|error| read_error(&error)),
             (_, Err(_)) => Err(Code::UnsupportedVersion),

@@ -181,7 +181,7 @@ impl Groups<'_> {
         }
     }
 
-    /// No offset is beyond the high watermark. An offset is before the topic's start only if unread records may have been
+    /// No offset is beyond its partition's end. An offset is before the topic's start only if unread records may have been
     /// deleted.
     fn read_offsets(
         self,
@@ -215,7 +215,10 @@ impl Groups<'_> {
 
         let mut offsets = BTreeMap::new();
         for partition in &asked {
-            let end = ends.watermarks().end(&partition.topic);
+            let find_end = || self.account.find_partition_end(&partition.topic, partition.index);
+            // Without a position, the end is not used.
+            let end = if listed.contains_key(partition) { find_end() } else { Ok(u64::MAX) };
+            let end = end.map_err(|error| group_error(&error))?;
             let offset = match &mut positions {
                 Some(positions) => positions.report_offset(partition, end),
                 None => listed.get(partition).and_then(|it| it.position).map(|position| position.min(end)),

@@ -150,12 +150,12 @@ impl Positions {
     }
 
     /// Returns the offset at which the members continue, and notes that they have received it.
-    pub fn report_offset(&mut self, partition: &PartitionId, topic_end: u64) -> Option<u64> {
+    pub fn report_offset(&mut self, partition: &PartitionId, end: u64) -> Option<u64> {
         if !self.opened.contains_key(partition) && self.missing.len() < MISSING_MAX {
             self.missing.insert(partition.clone());
         }
         let stored = self.opened.get_mut(partition).filter(|stored| stored.consumer.position() > 0)?;
-        let offset = stored.consumer.position().min(topic_end);
+        let offset = stored.consumer.position().min(end);
         // The members may commit this offset again, which must not count as a step back.
         stored.committed = stored.committed.min(offset);
         Some(offset)

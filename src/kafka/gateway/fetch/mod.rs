@@ -21,7 +21,7 @@ pub use self::stream::TopicReader;
 use self::stream::{ActiveReader, Cursor, Member, Stream};
 use super::account::{Account, read_error};
 use super::ends::UPDATE_INTERVAL;
-use super::{Gateway, SubscriberKey, count};
+use super::{Gateway, SubscriberKey, count, gaps};
 use crate::base::budget::Share;
 use crate::client::Client;
 use crate::kafka::wire::response::Fetched;
@@ -124,14 +124,13 @@ impl<'a> Fetching<'a> {
             all.push(offset.map(|offset| known.unwrap_or(Cursor { expected: offset, position: offset })));
         }
 
-        // A new cursor must not be beyond the end of the log.
         if !new_places.is_empty() {
             let topics: Vec<_> = new_places.iter().map(|place| request.partitions[*place].topic).collect();
             let log_end = account.ends.update(&topics).map(|()| account.ends.watermarks().log_end);
             let log_end = log_end.map_err(|error| read_error(&error));
             for place in new_places {
-                all[place] = all[place]
-                    .and_then(|it| if it.expected > log_end? { Err(Code::OffsetOutOfRange) } else { Ok(it) });
+                all[place] =
+                    all[place].and_then(|it| begin(account, &request.partitions[place], it, log_end?));
             }
         }
         all
@@ -273,6 +272,28 @@ impl<'a> Fetching<'a> {
     }
 }
 
+fn has_partitions(account: &Account, topic: &str) -> bool {
+    account.recall_partitions(topic).is_some_and(|count| count > 1) || gaps::has_partitions(account, topic)
+}
+
+/// Checks a new cursor, and moves it past the records of other partitions.
+fn begin<T>(
+    account: &Account,
+    &Partition { topic, index, .. }: &Partition<&str, T>,
+    cursor: Cursor,
+    log_end: u64,
+) -> Result<Cursor, Code> {
+    if cursor.expected > log_end {
+        return Err(Code::OffsetOutOfRange);
+    }
+    if !has_partitions(account, topic) {
+        return Ok(cursor);
+    }
+    // The search only saves time. After an error, the subscriber reads these records itself.
+    let position = account.skip_other_partitions(topic, index, cursor.position).unwrap_or(cursor.position);
+    Ok(Cursor { position, ..cursor })
+}
+
 /// Makes the answer for one partition, and its cursor for the next request. `asked` is the request's offset.
 fn finish(
     account: &Account,
@@ -315,6 +336,12 @@ fn finish(
         Some(_) if asked == 0 && cursor.expected == 1 => 0,
         // This client would take a control batch for a record, so it gets its own offset as the high watermark.
         Some(_) if !takes_empty_batches => cursor.expected,
+        // Programs compare their last record with the high watermark, so the records of other partitions must not count.
+        _ if reached >= end && !(takes_empty_batches && batches.is_empty()) => cursor.expected,
+        // After an error, the topic's end is still an upper bound, and the client gets its records.
+        _ if !batches.is_empty() && has_partitions(account, topic) => {
+            account.find_end_from(topic, member.index, cursor.expected).unwrap_or(end)
+        }
         _ => end.max(cursor.expected),
     };
     Ok((cursor, Fetched { high_watermark, log_start: log_start.min(high_watermark), batches }))

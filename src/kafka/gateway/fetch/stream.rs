@@ -34,7 +34,7 @@ pub(super) struct Cursor {
 pub(super) struct Member {
     /// Its place in the request.
     pub place: usize,
-    index: i32,
+    pub index: i32,
     bytes_max: usize,
     /// An error becomes the answer for this partition.
     pub cursor: Result<Cursor, Code>,

@@ -73,6 +73,34 @@ fn each_partition_has_its_own_records_and_positions() {
 }
 
 #[test]
+fn partition_ends_after_its_last_record() {
+    let cluster = TestCluster::start(1);
+    let mut gateway = Gateway::start(&cluster);
+    let mut user = gateway.connect();
+    assert_eq!(user.create_divided("t", 3), Ok(()));
+    let quiet_end = user.produce("t:1", &batch(&["quiet"])).unwrap() + 1;
+    let mut gaps = client(&cluster).table("kafka/gaps").unwrap();
+    // The ends come from a search, from the gateway's memory, and from the stored gaps.
+    for round in 0..3 {
+        if round == 2 {
+            gateway.restart();
+            wait_for("a scan", || gaps.get("t").ok()?);
+            user = gateway.connect();
+        }
+        let busy_end = user.produce("t:0", &batch(&["busy"; 3000])).unwrap() + 3000;
+        let ends = ["t:0", "t:1", "t:2"].map(|of| user.list_offset(of, -1));
+        assert_eq!(ends, [Ok(busy_end), Ok(quiet_end), Ok(1)]);
+        let (records, high_watermark) =
+            wait_for("the record", || user.fetch("t:1", 1).ok().filter(|(records, _)| !records.is_empty()));
+        assert_eq!((values(records), high_watermark as i64), (vec!["quiet".to_owned()], quiet_end));
+        assert_eq!(user.commit("g", &(-1, String::new()), "t:1", busy_end), Ok(()));
+        assert_eq!(user.committed("g", "t:1"), Ok(quiet_end));
+    }
+    let next = user.produce("t:1", &batch(&["next"])).unwrap() as u64;
+    assert_eq!(gateway.connect().read("t:1", quiet_end as u64, 1), [(next, "next".to_owned())]);
+}
+
+#[test]
 fn raise_moves_no_record() {
     let cluster = TestCluster::start(1);
     let gateway = Gateway::start(&cluster);

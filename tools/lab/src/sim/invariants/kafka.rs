@@ -26,10 +26,12 @@ pub enum Seen {
     Fetched(Range<u64>, Vec<u64>),
     /// From the reader's offset to the committed one.
     Unread(Range<u64>),
-    /// From the committed offset to an earlier commit.
+    /// From the committed offset to an earlier commit, or from the latest offset to the reader's.
     Repeated(Range<u64>),
     /// From an offset that counts as deleted to the earliest one.
     Lost(Range<u64>),
+    /// The latest offset, if it is above the earliest one.
+    End(u64),
 }
 
 #[derive(Default)]
@@ -95,6 +97,9 @@ impl KafkaHistory {
                 }
                 Seen::Lost(range) if self.has_all_lists && within(range).count() == 0 => {
                     "a topic's numbers agree"
+                }
+                Seen::End(end) if self.has_partitions && !records.contains_key(&(end - 1)) => {
+                    "a partition ends after a record"
                 }
                 _ => continue,
             };

@@ -315,10 +315,14 @@ impl Group<'_> {
         }
         note(self.machine, own, Seen::Unread(self.offset..committed));
         note(self.machine, own, Seen::Repeated(committed..self.committed));
+        note(self.machine, own, Seen::Repeated(latest..self.offset));
+        // Retention can have deleted records between the requests.
+        let later_earliest = self.list_offset(EARLIEST)?;
         if found.is_some_and(|committed| committed < earliest) {
-            // Retention can have deleted the unread record between the two requests.
-            let earliest = self.list_offset(EARLIEST)?;
-            note(self.machine, own, Seen::Lost(committed..earliest));
+            note(self.machine, own, Seen::Lost(committed..later_earliest));
+        }
+        if latest > later_earliest {
+            note(self.machine, own, Seen::End(latest));
         }
         Some(())
     }
