@@ -18,8 +18,8 @@ use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::layout::{Layout, layout};
 use crate::base::limits::ENTRY_BYTES_MAX;
-use crate::entry::{ArchivedTopics, Span, TopicRow};
-use crate::log::{Disk, DiskError, DiskFile};
+use crate::entry::{ArchivedTopics, KEY_ATTRIBUTE, Span, TopicRow};
+use crate::log::{Disk, DiskError, DiskFile, FilterDraft, KeyPart};
 
 /// The name of the file that is being written.
 pub(super) const DRAFT_NAME: &str = "draft";
@@ -73,6 +73,13 @@ layout! {
         pub runs_bytes: u32, to ENTRY_BYTES_MAX;
         /// CRC32 of the stored bytes.
         pub block_crc: u32;
+    }
+}
+
+impl Block {
+    /// Call this when the key filter has the keys of this block. Four blocks are one part.
+    pub(super) fn advance_filter(&self, filter: &mut FilterDraft) {
+        filter.advance(KeyPart { next_offset: self.next_offset, ..KeyPart::default() }, 1, 4);
     }
 }
 
@@ -334,6 +341,12 @@ impl<F: DiskFile> Output<F> {
     }
 }
 
+pub(super) struct Finished<F> {
+    pub header: FileHeader,
+    pub file: F,
+    pub filter: FilterDraft,
+}
+
 /// Writes the file [`DRAFT_NAME`].
 pub(super) struct FileWriter<F> {
     output: Output<F>,
@@ -344,6 +357,7 @@ pub(super) struct FileWriter<F> {
     topics: ArchivedTopics,
     open: OpenBlock,
     compressor: Compressor,
+    filter: FilterDraft,
 }
 
 impl<F: DiskFile> FileWriter<F> {
@@ -362,6 +376,7 @@ impl<F: DiskFile> FileWriter<F> {
             topics: ArchivedTopics::default(),
             open: OpenBlock::default(),
             compressor: Compressor::default(),
+            filter: FilterDraft::default(),
         })
     }
 
@@ -377,6 +392,7 @@ impl<F: DiskFile> FileWriter<F> {
             self.end_block();
         }
         self.topics.add(archived.event.topic, archived.to_row(), bytes as u64);
+        archived.event.attributes.get(KEY_ATTRIBUTE).into_iter().for_each(|key| self.filter.add_key(key));
         self.open.runs.push(archived);
         self.open.next_offset = archived.offset.next();
         self.open.written_unix_ns = self.open.written_unix_ns.max(archived.written_unix_ns);
@@ -394,7 +410,7 @@ impl<F: DiskFile> FileWriter<F> {
         let parts = self.compressor.encode(runs);
         let mut crc = crc32fast::Hasher::new();
         parts.iter().for_each(|part| crc.update(part));
-        self.blocks.push(Block {
+        let block = self.blocks.push_mut(Block {
             next_offset: self.open.next_offset,
             written_unix_ns: std::mem::take(&mut self.open.written_unix_ns),
             position: self.output.position,
@@ -402,12 +418,13 @@ impl<F: DiskFile> FileWriter<F> {
             runs_bytes: runs.len() as u32,
             block_crc: crc.finalize(),
         });
+        block.advance_filter(&mut self.filter);
         self.output.append(&parts);
         self.open.runs.clear();
     }
 
     /// Completes the header, and returns it with the file, which is not synced yet.
-    pub fn finish(mut self, header: FileHeader) -> Result<(FileHeader, F), DiskError> {
+    pub fn finish(mut self, header: FileHeader) -> Result<Finished<F>, DiskError> {
         self.end_block();
         let mut directory = Vec::new();
         directory.put_u32(self.blocks.len() as u32);
@@ -423,6 +440,6 @@ impl<F: DiskFile> FileWriter<F> {
             ..header
         };
         self.output.file.write_at(&[IoSlice::new(&header.to_stored())], 0)?;
-        Ok((header, self.output.file))
+        Ok(Finished { header, file: self.output.file, filter: self.filter })
     }
 }

@@ -22,6 +22,7 @@ mod clean;
 mod compress;
 mod file;
 mod keep_filter;
+mod keys;
 mod log_times;
 mod origins;
 mod read;

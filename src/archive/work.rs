@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 use super::catalog::{File, LogCheck, Part};
 use super::clean::Scan;
-use super::file::{DRAFT_NAME, FileName};
+use super::file::{DRAFT_NAME, FileHeader, FileName};
 use super::step::{FILES_MAX, LogSource, Step, Stop, Syncing};
 use super::write::{Draft, Source};
 use super::{Archive, ArchiveError};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchivedTopics, Entry, LogStart, NEVER, Span};
-use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, SyncTask};
+use crate::log::{Disk, DiskError, DiskErrorKind, FilterDraft, LogReader, ReadError, SyncTask};
 use crate::protocol::archive::PieceRequest;
 
 /// A sync that the caller was asked to run.
@@ -33,6 +33,8 @@ pub(super) struct Work<F> {
     pub draft: Option<Draft<F>>,
     /// The search for erased events in a file, if the last step has not finished it.
     pub scan: Option<Scan>,
+    /// The key filter of the last finished draft, until the reader takes it.
+    pub filter: Option<(FileHeader, FilterDraft)>,
     syncing: Option<PendingSync>,
     /// The names of failed drafts that could not be deleted yet.
     leftovers: Vec<String>,
@@ -62,6 +64,7 @@ impl<F> Default for Work<F> {
         Self {
             draft: None,
             scan: None,
+            filter: None,
             syncing: None,
             leftovers: Vec::new(),
             has_directory: false,

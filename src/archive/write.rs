@@ -10,7 +10,7 @@
 //! file in the archive is damaged, reading it records a hole in the catalog.
 
 use super::catalog::LogCheck;
-use super::file::{FileHeader, FileName, FileWriter};
+use super::file::{FileHeader, FileName, FileWriter, Finished};
 use super::keep_filter::forgotten_index;
 use super::log_times::{DraftTimes, Moment, Timeline};
 use super::runs::{visit_entry, visit_runs};
@@ -273,7 +273,8 @@ impl<D: Disk> Archive<D> {
             return Ok(Step::Worked);
         };
         header.first_time_ns = draft.times.first.map_or(header.last_time_ns, |first| first.log_ns);
-        let (header, file) = writer.finish(header)?;
+        let Finished { header, file, filter } = writer.finish(header)?;
+        self.work.filter = Some((header, filter));
         // Under rules without a history, the name omits these two numbers, as in the files of release 0.4.
         let clean_index = self.rules().history.map_or(LogIndex::ZERO, |_| header.oldest_rules);
         let clock_lag_ns = self.rules().history.map(|_| draft.times.clock_lag_ns);

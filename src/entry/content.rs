@@ -13,6 +13,7 @@ use super::row::{AFTER_ATTRIBUTE, AT_ATTRIBUTE};
 use super::row_time::{LATER_PREFIX, is_generated_name};
 use super::service_state::REPLY_ATTRIBUTE;
 use super::signature::Signature;
+use super::trace::{TRACEPARENT_ATTRIBUTE, TRACESTATE_ATTRIBUTE};
 use crate::base::checksum::{fold64, mix64};
 use crate::base::ids::Sequence;
 use crate::base::layout::layout;
@@ -24,8 +25,8 @@ const IGNORED: [&str; 7] = [
     WRITES_ATTRIBUTE,
     POSITION_ATTRIBUTE,
     REPLY_ATTRIBUTE,
-    "traceparent",
-    "tracestate",
+    TRACEPARENT_ATTRIBUTE,
+    TRACESTATE_ATTRIBUTE,
 ];
 
 layout! {

@@ -10,6 +10,7 @@ use super::error::EntryError;
 use super::event::{EventView, check_event, next_checked, raw_events};
 use super::header::pad8;
 use super::names::{checked_text, decode_name, is_same_name};
+use super::partition::KEY_ATTRIBUTE;
 use super::row::ROW_ATTRIBUTE;
 use crate::base::ids::{COUNTER_MAX, Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, PRODUCER_NAME_BYTES_MAX, WRITES_MAX};
@@ -162,6 +163,7 @@ pub(super) struct Summary {
     has_no_ids: bool,
     /// No event is a put or a delete of the key-value store.
     has_no_rows: bool,
+    pub(super) has_no_keys: bool,
     has_one_topic: bool,
 }
 
@@ -294,20 +296,32 @@ impl<'a> EventsView<'a> {
         Some(first.topic)
     }
 
+    /// The keys of the events that have one.
+    pub fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        raw_events(self.events).filter_map(|(raw, bytes)| raw.find_attribute(bytes, KEY_ATTRIBUTE))
+    }
+
     /// Also adds the places of the rows to `rows`.
     pub(super) fn summarize(&self, rows: &mut Vec<RowPlace>) -> Summary {
         let Some((first, first_bytes)) = raw_events(self.events).next() else { return Summary::default() };
         let topic = first.topic(first_bytes);
         let mut next = first.sequence();
         let mut is_single = self.producers.len() == 1;
-        let mut summary =
-            Summary { single_run: None, has_no_ids: true, has_no_rows: true, has_one_topic: true };
+        let mut summary = Summary {
+            single_run: None,
+            has_no_ids: true,
+            has_no_rows: true,
+            has_no_keys: true,
+            has_one_topic: true,
+        };
         for (number, (raw, bytes)) in (0..).zip(raw_events(self.events)) {
             is_single &= raw.sequence() == next;
             next = next.next();
             summary.has_one_topic = summary.has_one_topic && is_same_name(raw.topic(bytes), topic);
             if raw.has_attributes() {
                 summary.has_no_ids = summary.has_no_ids && raw.id(bytes).is_none();
+                summary.has_no_keys =
+                    summary.has_no_keys && raw.find_attribute(bytes, KEY_ATTRIBUTE).is_none();
                 if raw.find_attribute(bytes, ROW_ATTRIBUTE).is_some() {
                     summary.has_no_rows = false;
                     let at = (self.events.len() - bytes.len()) as u32;

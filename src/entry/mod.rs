@@ -44,6 +44,7 @@ mod seal;
 mod service_state;
 mod signature;
 mod topic_counts;
+mod trace;
 mod trim;
 mod view;
 
@@ -55,7 +56,7 @@ pub use archive::{
     FOREVER_NS, History, KEEP_RULES_MAX, KeepRule, Keeping, LOST_SPANS_MAX, NEVER, Passing, REMNANT_NS,
     STOPS_MAX, Span, Stop, Stored, is_keep_pattern,
 };
-pub use attribute_filter::AttributeFilter;
+pub use attribute_filter::{AttributeFilter, check_wanted};
 pub use attributes::{
     Attributes, AttributesView, ID_ATTRIBUTE, INPUT_ATTRIBUTE, SUM_ATTRIBUTE, WRITES_ATTRIBUTE, check_id,
 };
@@ -72,8 +73,8 @@ pub use dead_letter::{
 };
 pub use error::EntryError;
 pub use event::{
-    Content, EVENT_BYTES_MIN, EventParts, EventView, TopicAndId, check_event, checked_events, encode_event,
-    encoded_event_bytes, next_checked, parse_event, raw_events, set_sequences,
+    Content, EVENT_BYTES_MIN, EventParts, EventView, RawEvent, TopicAndId, check_event, checked_events,
+    encode_event, encoded_event_bytes, next_checked, parse_event, raw_events, set_sequences,
 };
 pub use events::{EventIdentity, Events, EventsView, ProducerRef, ProducersView};
 pub use header::{
@@ -111,6 +112,7 @@ pub use service_state::{
 };
 pub use signature::Signature;
 pub use topic_counts::{ArchivedTopic, ArchivedTopics, CopiedList, Place, TopicCounts, TopicRow};
+pub use trace::{TRACEPARENT_ATTRIBUTE, TRACESTATE_ATTRIBUTE, Trace};
 pub use trim::{LogBase, LogStart};
 pub use view::EntryView;
 

@@ -94,6 +94,11 @@ impl<'a> EntryView<'a> {
         EventsView::parse(base_offset, event_count, self.body())
     }
 
+    /// False if it is known that no event has a key.
+    pub fn may_have_keys(&self) -> bool {
+        self.header.kind == EntryKind::Events && !self.summary.has_no_keys
+    }
+
     /// Decodes the configuration in an entry of kind [`EntryKind::Configuration`]. Of the erasures, it may have only the newest ones.
     pub fn configuration(&self) -> Result<Configuration, EntryError> {
         self.expect(EntryKind::Configuration)?;

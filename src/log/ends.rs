@@ -172,7 +172,7 @@ impl Ends {
 
         for entry in self.staged.drain(..) {
             // Updates the segment's sparse index, with which readers find an entry's position.
-            active.note(entry.header(), self.written.end_position);
+            active.note(&entry.view(), self.written.end_position);
             self.written = self.written.after(entry.header());
         }
         assert!(self.written == self.appended, "the staged entries must end at the end of the log");

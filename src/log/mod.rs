@@ -43,6 +43,7 @@ mod heads;
 mod hold;
 mod hot_tail;
 mod identity;
+mod keys;
 pub mod layout;
 mod mapped_tail;
 mod page_cache;
@@ -77,11 +78,12 @@ pub use error::{Corruption, IdentityError, LogError, REPLACE_NODE};
 pub use hard_state::{Pin, StoredHardState};
 pub use hot_tail::HotTail;
 pub use identity::{FORMAT_VERSION, FormatError, Identity, LOST_AND_FOUND, format};
+pub use keys::{FilterDraft, FilterName, KEYS_NAME, KeyFilters, KeyHash, KeyPart, Verdict};
 pub use mapped_tail::MAPPED_TAIL_SINCE;
 pub use memmap2::MmapRaw;
 pub use published::{Point, Published};
 pub use purge::{PurgeRequest, Purged};
-pub use reader::{LogReader, ReadError};
+pub use reader::{LogReader, ReadError, SegmentSpan};
 pub use real_disk::{RealDisk, RealFile, give_to_owner};
 pub use recovery::{CutReport, RecoveryReport, RecoveryVisitor};
 pub use repair::{Held, LogRepair, Mismatch, check_copy};
@@ -114,6 +116,8 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     checkpoint::CheckpointFileHeader::LAYOUT,
     checkpoint::TermRun::LAYOUT,
     ListHeader::LAYOUT,
+    keys::KeyRow::LAYOUT,
+    KeyPart::LAYOUT,
 ];
 
 use crate::base::ids::GroupId;

@@ -16,12 +16,12 @@ use std::sync::Arc;
 
 use super::disk::DiskFile;
 use super::error::Corruption;
-use super::layout::SegmentHeader;
+use super::layout::{ENTRIES_POSITION, SegmentHeader};
 use super::published::{Point, SparseIndex};
 use super::scanner::Tail;
 use super::segment::{CatalogChange, Segment, point_at};
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EntryHeader, EntryKind, EntryView, LogStart};
+use crate::entry::{Entry, EntryHeader, EntryKind, EntryView, LogStart, Place};
 
 /// Minimum size of a read, so that the next entries are in memory.
 const WINDOW_BYTES: u64 = 64 << 10;
@@ -52,6 +52,17 @@ struct View<F> {
     superseded_from: Option<LogIndex>,
     /// Recovery builds no sparse index for the segments that it skips. For such a segment, this reader builds the index as it reads.
     own_points: Option<SparseIndex>,
+    /// `own_points` has the entries before this position. It can only grow at its end, so a read further on adds nothing.
+    indexed_until: u64,
+}
+
+/// Where a segment begins and ends.
+#[derive(Clone, Copy, Debug)]
+pub struct SegmentSpan {
+    pub start: Place,
+    /// `None`: no segment continues this one yet.
+    pub end: Option<Place>,
+    pub may_have_keys: bool,
 }
 
 impl<F: DiskFile> View<F> {
@@ -60,7 +71,7 @@ impl<F: DiskFile> View<F> {
         let is_unread =
             segment.published().last_index >= segment.base_index() && segment.last_point(|_| true).is_none();
         let own_points = is_unread.then(|| SparseIndex::new(segment.header().segment_bytes));
-        Self { segment, superseded_from: None, own_points }
+        Self { segment, superseded_from: None, own_points, indexed_until: ENTRIES_POSITION }
     }
 
     fn last_point(&self, not_after: impl Fn(&Point) -> bool) -> Option<Point> {
@@ -174,6 +185,44 @@ impl<F: DiskFile> LogReader<F> {
 
     pub(super) fn segments(&self) -> impl Iterator<Item = &SegmentHeader> {
         self.views.iter().map(|view| view.segment.header())
+    }
+
+    pub fn segment_spans(&self) -> impl Iterator<Item = SegmentSpan> {
+        (0..self.views.len()).map(|at| self.span_of(at))
+    }
+
+    /// The segment that has this event, or will have it.
+    pub fn find_segment(&self, offset: Offset) -> Option<SegmentSpan> {
+        self.view_of(|segment| segment.header().base_offset <= offset).map(|at| self.span_of(at))
+    }
+
+    fn span_of(&self, at: usize) -> SegmentSpan {
+        let view = &self.views[at];
+        let next_index = view.last().next();
+        // A checkpoint can replace the log. Then the old segments stay for a moment, and the new one doesn't continue them.
+        let next = self.views.get(at + 1).filter(|next| next.segment.base_index() == next_index);
+        SegmentSpan {
+            start: Place::before(view.segment.header()),
+            end: next.map(|next| Place::before(next.segment.header())),
+            may_have_keys: view.own_points.is_some() || view.segment.may_have_keys(),
+        }
+    }
+
+    /// The entry with this index probably begins at this position of its segment. If so, a read from there needs no scan of a segment
+    /// that the start did not read.
+    pub fn suggest(&mut self, index: LogIndex, position: u64) {
+        let Some(at) = self.view_of(|segment| segment.base_index() <= index) else { return };
+        let view = &self.views[at];
+        if view.own_points.is_none() || position <= view.indexed_until || index > view.last() {
+            return;
+        }
+        let mut bytes = [0; EntryHeader::BYTES];
+        // The read that follows reports any damage.
+        let header =
+            view.segment.file().read_at(&mut bytes, position).ok().and(EntryHeader::decode(&bytes).ok());
+        if let Some(header) = header.filter(|header| header.index == index) {
+            self.remember(at, Tail::before_point(point_at(&header, position)));
+        }
     }
 
     /// First and last index of the entries that the start did not verify; `None` if all were verified.
@@ -400,8 +449,10 @@ impl<F: DiskFile> LogReader<F> {
     fn read_header(&mut self, at: usize, tail: Tail, want: u64) -> Result<EntryHeader, ReadError> {
         match EntryHeader::decode(self.window(at, tail, HEADER_BYTES, want)?) {
             Ok(header) if tail.is_continued_by(&header) => {
-                if let Some(points) = &self.views[at].own_points {
+                let View { own_points, indexed_until, .. } = &mut self.views[at];
+                if let Some(points) = own_points.as_ref().filter(|_| tail.end_position == *indexed_until) {
                     points.note(point_at(&header, tail.end_position));
+                    *indexed_until = tail.after(&header).end_position;
                 }
                 Ok(header)
             }

@@ -640,7 +640,7 @@ impl<'v> Walk<'v> {
     /// Advances the tail, updates the segment's sparse index, and calls the visitor.
     fn take<F: DiskFile>(&mut self, view: &EntryView<'_>, segment: &Segment<F>) {
         let header = view.header();
-        segment.note(header, self.tail.end_position);
+        segment.note(view, self.tail.end_position);
         // `is_continued_by` has checked that terms never fall. The checkpoint already has the terms up to its index.
         if header.index > self.runs.last_index() {
             self.runs.push(header.term);

@@ -8,6 +8,7 @@
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::disk::{DiskError, DiskFile, Mapping};
@@ -17,7 +18,7 @@ use super::purge::Purged;
 use super::syncs::SyncTask;
 use super::topic_counter::CountedPart;
 use crate::base::ids::LogIndex;
-use crate::entry::{EntryHeader, LogStart};
+use crate::entry::{EntryHeader, EntryView, LogStart};
 
 /// A segment file, shared by the writer and all readers. Only the log writer's thread writes to it.
 #[derive(Debug)]
@@ -27,6 +28,8 @@ pub struct Segment<F> {
     file: F,
     published: PublishedTail,
     points: OnceLock<SparseIndex>,
+    /// An entry of the sparse index, or one between its points, may have a key.
+    may_have_keys: AtomicBool,
     mapping: OnceLock<Option<Mapping>>,
 }
 
@@ -43,6 +46,7 @@ impl<F: DiskFile> Segment<F> {
             file,
             published: PublishedTail::new(nothing),
             points: OnceLock::new(),
+            may_have_keys: AtomicBool::new(false),
             mapping: OnceLock::new(),
             header,
         }
@@ -83,9 +87,17 @@ impl<F: DiskFile> Segment<F> {
     }
 
     /// Adds an entry that is about to be published to the sparse index. Only for the writer.
-    pub(super) fn note(&self, header: &EntryHeader, position: u64) {
+    pub(super) fn note(&self, entry: &EntryView<'_>, position: u64) {
         let points = self.points.get_or_init(|| SparseIndex::new(self.header.segment_bytes));
-        points.note(point_at(header, position));
+        points.note(point_at(entry.header(), position));
+        if entry.may_have_keys() {
+            self.may_have_keys.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Call this after [`published`](Self::published), which orders it. It says nothing of a segment that the start did not read.
+    pub(super) fn may_have_keys(&self) -> bool {
+        self.may_have_keys.load(Ordering::Relaxed)
     }
 
     /// The last point of the sparse index for which `not_after` holds. Segments that the start did not read have none.

@@ -46,6 +46,10 @@ impl Cursor {
         &self.filter
     }
 
+    pub const fn attribute(&self) -> Option<&AttributeFilter> {
+        self.attribute.as_ref()
+    }
+
     /// True if the entry contains no events, or only events before the cursor.
     pub fn can_skip(&self, header: &EntryHeader) -> bool {
         header.kind != EntryKind::Events || header.next_offset() <= self.next_offset
@@ -56,7 +60,7 @@ impl Cursor {
         if self.can_skip(entry.header()) {
             return Ok(false);
         }
-        if self.filter == TopicFilter::All && self.key_prefix.is_empty() {
+        if self.filter == TopicFilter::All && self.key_prefix.is_empty() && self.attribute.is_none() {
             return Ok(true);
         }
         Ok(self.matches(entry)?.next().is_some())

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <tercet.h>
 
-enum { FIELDS_MAX = 16, FIRST_FILTER = 4, WRITES_MAX = 4 };
+enum { FIELDS_MAX = 16, FIRST_FILTER = 5, WRITES_MAX = 4 };
 
 static tercet_cluster *cluster;
 static tercet_subscriber *subscriber;
@@ -68,8 +68,8 @@ static int set_end(const char *end) {
   return result < 0 ? result : tercet_subscriber_end_before(subscriber, last + 1);
 }
 
-static int open_reader(const char *name, const char *start, const char *end, const char *const *filters,
-                       size_t count) {
+static int open_reader(const char *name, const char *key, const char *start, const char *end,
+                       const char *const *filters, size_t count) {
   char offset_text[24];
   close_reader();
   if (start[0] == '@') {
@@ -80,7 +80,9 @@ static int open_reader(const char *name, const char *start, const char *end, con
     start = offset_text;
   }
   if (name[0] != '\0') return tercet_consumer_open_list(cluster, name, start, filters, count, &consumer);
-  int result = tercet_subscriber_open_list(cluster, start, filters, count, &subscriber);
+  int result = key[0] == '\0'
+                   ? tercet_subscriber_open_list(cluster, start, filters, count, &subscriber)
+                   : tercet_subscriber_open_key(cluster, start, filters, count, tercet_text(key), &subscriber);
   return result < 0 ? result : set_end(end);
 }
 
@@ -135,7 +137,7 @@ static int call(const char *const *fields, size_t count) {
   const char *command = fields[0];
   if (strcmp(command, "cluster") == 0) return open_cluster(fields[1], fields[2]);
   if (strcmp(command, "reader") == 0)
-    return open_reader(fields[1], fields[2], fields[3], fields + FIRST_FILTER, count - FIRST_FILTER);
+    return open_reader(fields[1], fields[2], fields[3], fields[4], fields + FIRST_FILTER, count - FIRST_FILTER);
   if (strcmp(command, "close_reader") == 0) return close_reader();
   if (strcmp(command, "commit") == 0) return tercet_consumer_commit(consumer);
   if (strcmp(command, "flush_consumer") == 0) return tercet_consumer_flush(consumer);

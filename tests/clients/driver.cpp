@@ -131,7 +131,7 @@ static void close_reader() {
   consumer.reset();
 }
 
-static void open_reader(const std::string &name, std::string start, const std::string &end,
+static void open_reader(const std::string &name, const std::string &key, std::string start, const std::string &end,
                         const fields &filters) {
   close_reader();
   if (start[0] == '@') start = std::to_string(cluster->offset_since_in(filters, parse_time(start)));
@@ -139,7 +139,7 @@ static void open_reader(const std::string &name, std::string start, const std::s
     consumer = cluster->consumer_of(name, start, filters);
     return;
   }
-  subscriber = cluster->subscribe_to(start, filters);
+  subscriber = key.empty() ? cluster->subscribe_to(start, filters) : cluster->subscribe_by_key(start, filters, key);
   if (end[0] == '@')
     subscriber->end_before_time(parse_time(end));
   else
@@ -225,7 +225,7 @@ static const std::map<std::string, command> commands{
        subscriber.reset();
        subscriber = cluster->subscribe(f.at(1), f.at(2));
      })},
-    {"reader", plain([](auto &f) { open_reader(f.at(1), f.at(2), f.at(3), {f.begin() + 4, f.end()}); })},
+    {"reader", plain([](auto &f) { open_reader(f.at(1), f.at(2), f.at(3), f.at(4), {f.begin() + 5, f.end()}); })},
     {"close_reader", plain([](auto &) { close_reader(); })},
     {"next",
      [](auto &f) {

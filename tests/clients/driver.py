@@ -183,14 +183,16 @@ class Driver:
         self.drop("subscriber")
         self.subscriber = self.cluster.subscribe(filter.decode(), start=start.decode())
 
-    def do_reader(self, name: bytes, start: bytes, end: bytes, *filters: bytes) -> None:
+    def do_reader(self, name: bytes, key: bytes, start: bytes, end: bytes, *filters: bytes) -> None:
         self.do_close_reader()
         topics = [part.decode() for part in filters]
         if name:
             self.consumer = self.cluster.consumer(name.decode(), topics, start=parse_start(start))
             return
         until = None if end == b"end" else parse_place(end)
-        self.subscriber = self.cluster.subscribe(topics, start=parse_start(start), until=until, until_end=until is None)
+        self.subscriber = self.cluster.subscribe(
+            topics, key=key or None, start=parse_start(start), until=until, until_end=until is None
+        )
 
     def do_close_reader(self) -> None:
         for client in ["subscriber", "outputs", "consumer"]:

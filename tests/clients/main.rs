@@ -44,7 +44,7 @@
 //! | `reject REASON` | `ok` | |
 //! | `run TOPIC LAST` | `ok` | see below |
 //! | `flush_consumer` | `ok` | |
-//! | `reader NAME START END FILTER…` | `ok` | opens a consumer, or with an empty name a subscriber; see below |
+//! | `reader NAME KEY START END FILTER…` | `ok` | opens a consumer, or with an empty name a subscriber, whose key can be empty; see below |
 //! | `close_reader` | `ok` | drops the subscriber and the consumer |
 //! | `reset NAME START` | `ok` | only in Python |
 //! | `table NAME` | `ok` | |
@@ -93,6 +93,7 @@ mod failover;
 mod fields;
 #[path = "../files/mod.rs"]
 mod files;
+mod finding;
 mod install;
 mod ledger;
 mod manual;
@@ -100,6 +101,7 @@ mod matcher;
 #[path = "../needs/mod.rs"]
 mod needs;
 mod polling;
+mod postgresql;
 mod python;
 mod python_programs;
 mod reads;

@@ -64,7 +64,14 @@ fn install(version: &str) -> PathBuf {
     let _ = fs::remove_file(&installed);
     build(Command::new("python3").args(["-m", "venv"]).arg(&environment));
     // Tests use them.
-    build(Command::new(&python).args(["-m", "pip", "install", "gunicorn[gevent]", "pyarrow"]));
+    build(Command::new(&python).args([
+        "-m",
+        "pip",
+        "install",
+        "gunicorn[gevent]",
+        "psycopg[binary]",
+        "pyarrow",
+    ]));
     let mut pip = Command::new(&python);
     pip.args(["-m", "pip", "install", "--force-reinstall", "--config-settings", "build-args=--profile=dev"]);
     build(pip.arg(root().join("tools/clients/python")).env("CARGO_TARGET_DIR", cargo_dir()));

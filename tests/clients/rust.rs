@@ -165,8 +165,8 @@ impl Clients {
                 let cluster = part(self.cluster.as_ref());
                 self.subscriber = Some(cluster.subscribe(text(start).parse()?, text(filter))?);
             }
-            ("reader", [name, start, end, filters @ ..]) => {
-                self.open_reader(text(name), start, end, filters)?
+            ("reader", [name, key, start, end, filters @ ..]) => {
+                self.open_reader(text(name), key, start, end, filters)?
             }
             ("close_reader", []) => self.close_reader(),
             ("next", [time]) => {
@@ -216,7 +216,14 @@ impl Clients {
         }
     }
 
-    fn open_reader(&mut self, name: &str, start: &[u8], end: &[u8], filters: &[&[u8]]) -> Result<(), Error> {
+    fn open_reader(
+        &mut self,
+        name: &str,
+        key: &[u8],
+        start: &[u8],
+        end: &[u8],
+        filters: &[&[u8]],
+    ) -> Result<(), Error> {
         self.close_reader();
         let cluster = part(self.cluster.as_ref());
         let filters = Vec::from_iter(filters.iter().map(|filter| text(filter)));
@@ -228,7 +235,10 @@ impl Clients {
             self.consumer = Some(cluster.consumer_of(name, start, &filters)?);
             return Ok(());
         }
-        let subscriber = self.subscriber.insert(cluster.subscribe_to(start, &filters)?);
+        let subscriber = self.subscriber.insert(match key {
+            [] => cluster.subscribe_to(start, &filters)?,
+            key => cluster.subscribe_by_key(start, &filters, key)?,
+        });
         match time(end) {
             Some(time) => subscriber.end_before_time(time),
             None if end == b"end" => subscriber.end_before(cluster.last_offset()?.unwrap_or(0) + 1),

@@ -23,7 +23,7 @@ use super::Agent;
 use super::connections::clients::{Client, Clients};
 use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::counter_set::counter_set;
-use super::rings::commands::Wanted;
+use super::rings::cold_reads::Wanted;
 use super::rings::{DeliveryNotice, DeliveryRings};
 use crate::base::ids::{LogIndex, Offset, Term};
 use crate::base::limits::FRAME_BYTES_MAX;
@@ -495,6 +495,7 @@ impl<N: Net> Delivery<N> {
                 let wanted = Wanted::Entries {
                     passing: subscription.passing,
                     skips_retries: subscription.skips_retries,
+                    attribute: subscription.attribute().cloned(),
                 };
                 subscription.cold = self.request_read(read, wanted, filter, offset, now_ns);
                 work += usize::from(subscription.cold.is_some());

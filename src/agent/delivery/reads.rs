@@ -10,9 +10,8 @@ use std::collections::BTreeMap;
 
 use super::Delivery;
 use super::start::{below_log_start, first_complete_offset};
-use crate::agent::rings::commands::{
-    ColdReadError, ColdReadReply, ColdReadRequest, ConnectionId, Found, Wanted,
-};
+use crate::agent::rings::cold_reads::{ColdReadError, ColdReadReply, ColdReadRequest, Found, Wanted};
+use crate::agent::rings::commands::ConnectionId;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Net;

@@ -10,11 +10,11 @@ use std::collections::VecDeque;
 
 use super::erasures::Erasures;
 use super::window::Window;
-use crate::agent::rings::commands::Found;
+use crate::agent::rings::cold_reads::Found;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::base::limits::BATCH_EVENTS_MAX;
-use crate::entry::{Entry, EntryError, EntryView, EventView, LogHistory, Passing, Retry};
+use crate::entry::{AttributeFilter, Entry, EntryError, EntryView, EventView, LogHistory, Passing, Retry};
 use crate::net::OutQueue;
 use crate::protocol::client::{Entries, EventRun, Events, ServerMessage};
 use crate::stream::{Cursor, TopicFilter};
@@ -85,6 +85,8 @@ pub(super) struct Subscription {
     reported_at_ns: u64,
     /// At the end of the log, `progress` follows this long after `reported_at_ns`.
     progress_pause_ns: u64,
+    /// The subscription selects by an attribute, and has not reached the end of the log yet. Its client often waits only for `progress`.
+    is_searching: bool,
 }
 
 /// How far to send entries, and the context.
@@ -117,6 +119,7 @@ impl Subscription {
         Self {
             id,
             unconfirmed: Some(cursor.next_offset()),
+            is_searching: cursor.attribute().is_some(),
             cursor,
             passing: Passing::NONE,
             is_watcher: false,
@@ -141,6 +144,10 @@ impl Subscription {
 
     pub(super) const fn filter(&self) -> &TopicFilter {
         self.cursor.filter()
+    }
+
+    pub(super) const fn attribute(&self) -> Option<&AttributeFilter> {
+        self.cursor.attribute()
     }
 
     /// Retention may have deleted the entry of a jump, but a subscription at its first offset has missed nothing.
@@ -208,6 +215,8 @@ struct Gathered {
     entries: Vec<Entry>,
     /// The matching events, for clients that don't get entries.
     events: Vec<u8>,
+    /// The last of them. Zero: they are from the archive.
+    last_event: Offset,
     bytes: usize,
     /// The subscription's cursor has moved, even if no event has matched.
     has_advanced: bool,
@@ -235,7 +244,7 @@ impl Gathered {
             if is_full || !self.entries.is_empty() {
                 return false;
             }
-            let _ = put_matching_events(subscription, erasures, &entry.view(), &mut self.events);
+            let _ = put_matching_events(subscription, erasures, &entry.view(), self);
         } else if subscription.cursor.wants(&entry.view()).unwrap_or(false) {
             let is_full = !self.entries.is_empty() && self.bytes + entry.len_bytes() > frame_limit;
             if is_full || !self.events.is_empty() {
@@ -263,7 +272,7 @@ fn put_matching_events(
     subscription: &Subscription,
     erasures: &mut Erasures,
     entry: &EntryView<'_>,
-    out: &mut Vec<u8>,
+    out: &mut Gathered,
 ) -> Result<(), EntryError> {
     let mut matches = subscription.cursor.matches(entry)?.peekable();
     if matches.peek().is_none() {
@@ -299,7 +308,8 @@ fn put_matching_events(
             producer: producer_of(&first),
             events: &left[..bytes],
         };
-        run.encode(out);
+        run.encode(&mut out.events);
+        out.last_event = next_offset.prev();
     }
     Ok(())
 }
@@ -408,7 +418,7 @@ fn queue_frame(
         };
         outbox.push_with(|out| events.encode(target.group, out));
         subscription.credit_bytes -= gathered.events.len() as i64;
-        subscription.note_report(subscription.next_offset().prev(), target.now_ns, PROGRESS_AFTER_FRAME_NS);
+        subscription.note_report(gathered.last_event, target.now_ns, PROGRESS_AFTER_FRAME_NS);
         return;
     }
     if gathered.entries.is_empty() {
@@ -440,11 +450,14 @@ fn queue_progress(subscription: &mut Subscription, outbox: &mut OutQueue<Entry>,
         subscription.filtered_to = EntryEnd { index: target.commit, last_offset: target.last_offset };
     }
     let EntryEnd { index: commit_index, last_offset } = subscription.filtered_to;
-    let due_ns = if is_at_end && last_offset > subscription.reported_offset {
-        subscription.reported_at_ns + subscription.progress_pause_ns
-    } else {
-        next_second_ns(subscription.reported_at_ns)
+    let has_moved = last_offset > subscription.reported_offset;
+    let due_ns = match subscription.is_searching {
+        true if has_moved && is_at_end => target.now_ns,
+        true if has_moved => subscription.reported_at_ns + PROGRESS_AFTER_FRAME_NS,
+        false if has_moved && is_at_end => subscription.reported_at_ns + subscription.progress_pause_ns,
+        _ => next_second_ns(subscription.reported_at_ns),
     };
+    subscription.is_searching &= !is_at_end;
     if target.now_ns < due_ns {
         return due_ns;
     }

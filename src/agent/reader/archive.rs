@@ -199,6 +199,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             Ok(()) => {
                 // After a start, files can be newer than the known rules. Readers would then miss the removed events without an error.
                 *is_ready |= *is_caught_up || archive.newest_rules() <= committed.max(archive.rules().index);
+                self.keys.note_change();
                 self.archiving.hurry();
             }
             Err(error) => self.archiving.note_failure(&error),
@@ -327,6 +328,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             Step::Worked => self.archiving.pace.finish_step(self.log.end_bytes(), false),
             Step::Behind => self.archiving.pace.finish_step(self.log.end_bytes(), true),
             Step::Stored => {
+                self.keys.take_from(&mut self.archiving.archive);
                 self.archiving.is_report_due = true;
                 0
             }

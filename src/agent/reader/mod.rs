@@ -1,6 +1,6 @@
 //! The reader: reads older entries from the files, for peers, subscribers and the service when they are far behind. A
-//! page fault or a bad sector stops this thread and never Raft (rule 3). In between, it writes the topic lists and the
-//! archive.
+//! page fault or a bad sector stops this thread and never Raft (rule 3). In between, it writes the topic lists, the
+//! key filters and the archive.
 //!
 //! All of these share one thread, so no request may run to its end. A search stops after a few milliseconds, and its answer says
 //! how far it got. Peers come first. Without other work, the reader *scrubs*: it reads old files to find damage. It never changes
@@ -8,6 +8,7 @@
 
 mod archive;
 mod filter_groups;
+mod keys;
 mod old_clock_steps;
 mod pace;
 mod search;
@@ -17,15 +18,15 @@ mod waiting;
 use std::sync::Arc;
 
 use self::archive::ArchiveWork;
+use self::keys::KeyWork;
 use self::old_clock_steps::OldTimes;
 use self::search::{Matches, Search};
 use self::waiting::Searched;
 use super::Agent;
 use super::counter_set::counter_set;
 use super::rings::ReaderRings;
-use super::rings::commands::{
-    self, ArchiveEvent, CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest,
-};
+use super::rings::cold_reads::{self, ColdReadError, ColdReadReply, ColdReadRequest};
+use super::rings::commands::{ArchiveEvent, CatchUpPurpose, CatchUpReply};
 use super::rings::control::Control;
 use super::service::{ReadEntries, ReadReply, ReadRequest, ReaderServiceRings, Wanted};
 use crate::archive::Archive;
@@ -54,6 +55,10 @@ counter_set!(ReaderCounters {
     lists_copied = "reader_lists_copied",
     lists_damaged = "reader_lists_damaged",
     deleted_lists_skipped = "reader_deleted_lists_skipped",
+    key_filters_written = "reader_key_filters_written",
+    key_filters_damaged = "reader_key_filters_damaged",
+    // How often a search by key has skipped parts.
+    key_skips = "reader_key_skips",
     archive_reads = names::ARCHIVE_READS,
     archive_damage = "reader_archive_damage",
 });
@@ -62,6 +67,7 @@ counter_set!(ReaderCounters {
 pub struct Reader<D: Disk, C> {
     log: LogReader<D::File>,
     lists: TopicLists<D>,
+    keys: KeyWork<D>,
     archiving: ArchiveWork<D>,
     /// The search for clock steps among events from before cluster version 9.
     old_times: OldTimes,
@@ -118,7 +124,8 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
         }
         searched += self.serve_waiting_search();
         // Searches don't delay the lists. Without lists they would take even longer, and deletions would stop consumers.
-        let work = searched + if urgent == 0 { self.write_lists(now_ns) } else { urgent };
+        let work = searched
+            + if urgent == 0 { self.write_lists(now_ns) + self.write_key_filters(now_ns) } else { urgent };
         // Nothing delays the archive, because the trims wait for it.
         let work = work + self.serve_archive(now_ns) + self.report_wanted_list();
         if work == 0 {
@@ -136,6 +143,7 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
         scrub
             .into_iter()
             .chain(self.lists.has_work().then_some(self.lists_due_ns))
+            .chain(self.keys.due_ns)
             .chain(self.archiving.deadline_ns())
             .chain(self.old_times.due_ns)
             .min()
@@ -163,9 +171,13 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         rings: ReaderRings<D::File>,
         control: Control,
         counters: &Counters,
-    ) -> Self {
+    ) -> Self
+    where
+        D: Clone,
+    {
         Self {
             log: LogReader::new(),
+            keys: KeyWork::new(lists.open_key_filters(), lists.limits()),
             archiving: ArchiveWork::new(archive, lists.limits().pause_ns),
             lists,
             old_times: OldTimes::new(NEVER),
@@ -208,6 +220,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                 CatalogChange::Purged(purged) => self.archiving.note_purge(purged),
                 change => {
                     self.prepare_archive_for(&change);
+                    if let CatalogChange::SupersededFrom { first_removed } = change {
+                        self.keys.note_truncation(first_removed);
+                    }
                     self.log.apply(change);
                     has_changed = true;
                 }
@@ -216,6 +231,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
         if has_changed {
             self.lists.follow(&self.log);
+            self.keys.note_change();
             if self.archiving.is_ready {
                 self.archiving.hurry();
             }
@@ -402,7 +418,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
         let Some(mut waiting) = self.rings.searches.receiver.pop() else { return 0 };
         // This search uses only `upto` and `bytes_max` of the request. Each consumer has its own filter and positions.
-        let wanted = commands::Wanted::Entries { passing: Passing::NONE, skips_retries: false };
+        let wanted =
+            cold_reads::Wanted::Entries { passing: Passing::NONE, skips_retries: false, attribute: None };
         let filter = TopicFilter::All;
         let upto = waiting.upto;
         let request =
@@ -433,7 +450,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         self.apply_segment_changes();
         let log_start = self.log_start();
         self.prepare_archive_for_search();
-        let Self { log, lists, archiving, matches, counters, clock, .. } = self;
+        let Self { log, lists, keys, archiving, matches, counters, clock, .. } = self;
         let end_ns = clock.now_ns() + SEARCH_NS;
         let mut damage = Vec::new();
         let archive = &mut archiving.archive;
@@ -441,6 +458,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let mut search = Search {
             log,
             lists,
+            keys,
             archive,
             is_ready,
             damage: &mut damage,

@@ -3,7 +3,7 @@
 //!
 //! Reading the whole log for a rare topic would take too long. A topic list has the first and the last event of each topic, so the
 //! search skips the rest. Lists outlive their segments, so they also show that a subscriber has missed no deleted event. A search
-//! runs in steps, and its answer can cover only a part of the log.
+//! for one key also skips the parts that the key filters rule out. A search runs in steps, and its answer can cover only a part of the log.
 //!
 //! A search writes no file. It needs `&mut` to update caches, and to note damaged lists and archive files, which the reader replaces
 //! later.
@@ -11,11 +11,12 @@
 use std::collections::VecDeque;
 
 use super::ReaderCounters;
-use crate::agent::rings::commands::{ColdReadError, ColdReadRequest, Found, Wanted};
+use super::keys::{Advice, KeyWork, Source};
+use crate::agent::rings::cold_reads::{ColdReadError, ColdReadRequest, Found, Wanted};
 use crate::archive::{Archive, ArchiveError, Archived, RunWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::entry::{self, Entry, EntryView, Passing, Retry, TopicCounts, TopicRow};
-use crate::log::{Disk, DiskFile, ListError, ListHeader, LogReader, TopicLists};
+use crate::log::{Disk, DiskFile, KeyHash, ListError, ListHeader, LogReader, TopicLists};
 use crate::protocol::client::TOPIC_ROWS_BYTES;
 use crate::stream::{Cursor, TopicFilter};
 
@@ -52,6 +53,7 @@ pub(super) struct Matches(VecDeque<CachedMatch>);
 pub(super) struct Search<'a, D: Disk> {
     pub log: &'a mut LogReader<D::File>,
     pub lists: &'a mut TopicLists<D>,
+    pub keys: &'a mut KeyWork<D>,
     pub archive: &'a mut Archive<D>,
     /// The archive can be read.
     pub is_ready: bool,
@@ -75,7 +77,7 @@ impl<D: Disk> Search<'_, D> {
         let mut found = Found { first_offset: offset, next_offset: offset, ..Found::default() };
         let limited = match &self.request.wanted {
             Wanted::Topics(limited) => limited,
-            Wanted::Entries { passing, skips_retries } => {
+            Wanted::Entries { passing, skips_retries, .. } => {
                 let mut has_read_archive = false;
                 while has_time() {
                     // The archive advances the offset, but leaves `last_index` at zero.
@@ -126,7 +128,9 @@ impl<D: Disk> Search<'_, D> {
         let mut missing = None;
         if found.next_offset < self.log_start && found.entries.is_empty() {
             let take = |archived: Archived<'_>| {
-                if !skips_retries || Retry::find(archived.producer, archived.event.attributes).is_none() {
+                let attributes = archived.event.attributes;
+                let is_withheld = skips_retries && Retry::find(archived.producer, attributes).is_some();
+                if !is_withheld && request.attribute().is_none_or(|filter| filter.selects(attributes)) {
                     runs.push(archived);
                 }
             };
@@ -177,6 +181,14 @@ impl<D: Disk> Search<'_, D> {
         if !self.is_ready {
             return Err(ColdReadError::NotArchived);
         }
+        if let Some(hash) = self.find_key_hash()
+            && let Some((header, span)) = self.archive.find_file(entry::Span::new(first, next))
+            && let Advice::Skip(part) =
+                self.keys.advise(Source::Archive(header), hash, first, self.request.upto)
+        {
+            self.counters.key_skips.increment();
+            return Ok(Some(part.next_offset.min(span.next)));
+        }
         self.counters.archive_reads.increment();
         self.archive.visit_matches(filter, entry::Span::new(first, next), take).map(Some).map_err(|error| {
             match &error {
@@ -186,6 +198,10 @@ impl<D: Disk> Search<'_, D> {
             }
             ColdReadError::Failed(error.to_string())
         })
+    }
+
+    fn find_key_hash(&self) -> Option<KeyHash> {
+        self.request.attribute()?.as_key().map(KeyHash::of)
     }
 
     /// The end of a part from `first` on in which the rules keep each matching event.
@@ -220,6 +236,23 @@ impl<D: Disk> Search<'_, D> {
         let ColdReadRequest { filter, upto, bytes_max, .. } = self.request;
         let mut first = found.next_offset;
         let mut last = Offset(COUNTER_MAX);
+        if let Some(hash) = self.find_key_hash()
+            && let Some(segment) = self.log.find_segment(first)
+        {
+            match self.keys.advise(Source::Segment(segment), hash, first, *upto) {
+                Advice::Skip(part) => {
+                    self.counters.key_skips.increment();
+                    found.last_index = part.next_index.prev();
+                    found.next_offset = part.next_offset;
+                    return Ok(true);
+                }
+                Advice::Read { before, next_offset } => {
+                    self.log.suggest(before.next_index, before.next_position);
+                    last = next_offset.prev();
+                }
+                Advice::Scan => {}
+            }
+        }
         let list = self.lists.find(first, *upto).filter(|list| list.first_offset <= first);
         if let Some(list) = list
             && let Some(span) = self.find_span(&list, filter)?
@@ -230,10 +263,10 @@ impl<D: Disk> Search<'_, D> {
                 return Ok(true);
             };
             first = first.max(span.first);
-            last = span.last;
+            last = last.min(span.last);
         }
 
-        let cursor = Cursor::new(first, filter.clone());
+        let cursor = Cursor::new(first, filter.clone()).with_attribute(self.request.attribute().cloned());
         let mut bytes: usize = found.entries.iter().map(Entry::len_bytes).sum();
         let has_more = read_piece(self.log, self.request, first, |entry| {
             // Decoding cannot fail: the log has checked the entry.

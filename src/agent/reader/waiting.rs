@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 
 use super::filter_groups::FilterGroups;
 use super::search::{MatchSpan, STEPS_MAX, Search, read_piece};
-use crate::agent::rings::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
+use crate::agent::rings::cold_reads::ColdReadError;
+use crate::agent::rings::commands::{SearchedConsumer, WaitingSearch};
 use crate::archive::KeepFilter;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{EntryView, EventView, Retry, consumer_of, partition_of, split_partition};

@@ -8,6 +8,7 @@
 
 pub(super) mod archive_rules;
 pub mod backlog;
+pub mod cold_reads;
 pub mod commands;
 pub mod control;
 pub mod gauge;
@@ -19,10 +20,11 @@ mod tests;
 pub mod wake;
 
 use self::archive_rules::CommittedRules;
+use self::cold_reads::{ColdReadReply, ColdReadRequest};
 use self::commands::{
-    ArchiveEvent, ArchiveTask, BatcherReply, BatcherRequest, CatchUpReply, CatchUpRequest, ColdReadReply,
-    ColdReadRequest, ConductorNotice, ConductorRequest, LinkClosed, LinkState, LogCommand, LogEvent,
-    NewClient, NewPeer, PeerMessage, SenderCommand, WaitingSearch,
+    ArchiveEvent, ArchiveTask, BatcherReply, BatcherRequest, CatchUpReply, CatchUpRequest, ConductorNotice,
+    ConductorRequest, LinkClosed, LinkState, LogCommand, LogEvent, NewClient, NewPeer, PeerMessage,
+    SenderCommand, WaitingSearch,
 };
 use self::control::CommitTail;
 pub use self::gauge::ConnectionGauge;

@@ -3,6 +3,8 @@
 pub mod connect;
 pub mod node;
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use crate::DueTime;
@@ -36,4 +38,15 @@ pub fn parse_rate(text: &str) -> Result<f64, String> {
         Ok(rate) if rate > 0.0 && rate.is_finite() => Ok(rate),
         _ => Err(format!("'{text}' is not a valid rate; use a number of events per second above 0")),
     }
+}
+
+/// The name and the value of `NAME=VALUE`.
+pub fn parse_attribute(text: &str) -> Result<(String, Vec<u8>), String> {
+    let (name, value) = text.split_once('=').ok_or("use NAME=VALUE")?;
+    Ok((name.to_owned(), value.into()))
+}
+
+/// Bytes that an argument can't contain, such as a zero.
+pub fn parse_base64(text: &str) -> Result<OsString, String> {
+    data_encoding::BASE64.decode(text.as_bytes()).map(OsString::from_vec).map_err(|error| error.to_string())
 }

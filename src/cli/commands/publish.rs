@@ -271,6 +271,7 @@ impl PublishOptions {
             are_rows: self.rows,
             are_exported: false,
             repeats_timers: false,
+            trace: None,
             skips_bad_keys: self.skip_bad_keys,
             due: due.map(|due| Due { name: self.name.as_ref().map(|name| name.as_bytes().to_vec()), ..due }),
         }

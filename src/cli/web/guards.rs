@@ -24,7 +24,7 @@ const TOKEN_FILE_BYTES_MAX: u64 = 1 << 16;
 
 /// Pages of other origins may send these headers.
 const REQUEST_HEADERS: &str = "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, \
-                               If-Match, If-None-Match, Last-Event-ID";
+                               If-Match, If-None-Match, Last-Event-ID, traceparent, tracestate";
 
 pub struct Guards {
     /// The origins of the pages that may use this port, as browsers write them in the header `Origin`.

@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
+use crate::Member;
 use crate::cli::health::Row;
 use crate::cli::health::problems::Problem;
 use crate::cli::health::sample::History;
@@ -33,6 +34,8 @@ pub struct Record {
     problem_changes: VecDeque<Item>,
     /// The last state of each server.
     nodes: BTreeMap<String, NodeState>,
+    /// The ids that the leader has named for servers that have never answered.
+    ids: BTreeMap<String, u16>,
     /// The problems of the last sample. The next sample is compared with them.
     problems: Vec<Problem>,
 }
@@ -87,8 +90,30 @@ impl Record {
         self.problems = problems;
     }
 
+    pub fn has_unknown_node(&self, rows: &[Row]) -> bool {
+        rows.iter().any(|row| self.find_id(row).is_none())
+    }
+
+    fn find_id(&self, (server, answer): &Row) -> Option<u16> {
+        let known = || self.nodes.get(server).and_then(|node| node.node_id).or(self.ids.get(server).copied());
+        answer.as_ref().map_or_else(|_| known(), |status| Some(status.node_id))
+    }
+
+    /// Finds the ids of the servers that have never answered: by their addresses, or because only one member is left.
+    pub fn identify(&mut self, rows: &[Row], members: &[Member]) {
+        let unknown = Vec::from_iter(rows.iter().filter(|row| self.find_id(row).is_none()));
+        let is_listed = |member: &Member| rows.iter().any(|row| self.find_id(row) == Some(member.node_id));
+        let others = Vec::from_iter(members.iter().filter(|member| !is_listed(member)));
+        for (server, _) in &unknown {
+            let is_last = |member: &Member| unknown.len() == 1 && others.len() == 1 && !member.is_connected;
+            let member =
+                others.iter().find(|member| member.address.as_ref() == Some(server) || is_last(member));
+            self.ids.extend(member.map(|member| (server.clone(), member.node_id)));
+        }
+    }
+
     /// Records a change if the state of this server differs from the last sample.
-    fn compare_node(&mut self, time: u64, (server, answer): &Row) {
+    fn compare_node(&mut self, time: u64, row @ (server, answer): &Row) {
         let old = self.nodes.get(server);
         let new = match answer {
             Ok(status) => {
@@ -96,7 +121,7 @@ impl Record {
                 let term = (role == "leader").then_some(status.term);
                 NodeState { node_id: Some(status.node_id), role: Some(role), term }
             }
-            Err(_) => NodeState { node_id: old.and_then(|old| old.node_id), role: None, term: None },
+            Err(_) => NodeState { node_id: self.find_id(row), role: None, term: None },
         };
         if old == Some(&new) {
             return;

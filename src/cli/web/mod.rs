@@ -22,6 +22,7 @@ mod source;
 mod tables;
 mod timers;
 mod topics;
+mod trace;
 mod transactions;
 mod upload;
 
@@ -109,6 +110,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/overview.js"),
     include_str!("page/lists.js"),
     include_str!("page/events.js"),
+    include_str!("page/event.js"),
     include_str!("page/tables.js"),
     include_str!("page/views.js"),
 );
@@ -254,9 +256,13 @@ impl Web {
                 "DELETE" => self
                     .check_allows_publish()
                     .and_then(|()| timers::cancel(&mut exchange.request, &self.tables)),
-                _ => timers::list(&exchange.request, &self.tables),
+                _ => timers::list(&mut exchange.request, &self.tables),
             };
             return Ok(exchange.answer("200 OK", JSON, &to_json_line(&answer?))?);
+        }
+
+        if path == "/v1/events" && method != "POST" {
+            return read(exchange, &self.publishers.cluster, &self.streams);
         }
 
         let parameters = Parameters::of(&exchange.request)?;
@@ -265,9 +271,6 @@ impl Web {
         }
         let answer = match path.as_str() {
             _ if method == "POST" => self.change(exchange, parameters)?,
-            "/v1/events" => {
-                return read(exchange, parameters, &self.publishers.cluster, &self.streams);
-            }
             "/v1/topics" => self.topics.list(parameters, &self.publishers.cluster)?,
             "/v1/consumers/show" => self.show_consumer(parameters)?,
             path => self.show(path, parameters)?,
@@ -361,10 +364,13 @@ impl Web {
         let cluster = &self.publishers.cluster;
         parameters.finish()?;
         let name = name.ok_or_else(|| WebError::bad_input(NO_NAME))?;
-        Ok(lists::consumer_with_workers_json(
+        let mut json = lists::consumer_with_workers_json(
             &cluster.consumer_status(&name)?,
             &cluster.consumer_workers(&name)?,
-        ))
+        );
+        let binding = cluster.find_binding(&name)?.filter(|binding| !binding.filter.is_empty());
+        json["topics"] = binding.map(|binding| binding.filter.split(' ').collect::<Value>()).into();
+        Ok(json)
     }
 
     /// Serves `POST` of `/v1/events`, `/v1/transactions` and `/v1/consumers/retry`. All publish events.

@@ -123,7 +123,16 @@ impl Overview {
                 let is_leader_listed =
                     listed_leader.is_some_and(|status| counter(status, names::IS_COPY) == 0);
                 match sample {
-                    Ok(sample) => own.add(sample),
+                    Ok(sample) => {
+                        let has_unknown = own.state.lock().record.has_unknown_node(&sample.rows);
+                        if has_unknown
+                            && is_leader_listed
+                            && let Ok(found) = leader.members()
+                        {
+                            own.state.lock().record.identify(&sample.rows, &found.members);
+                        }
+                        own.add(sample);
+                    }
                     Err(error) => tracing::warn!("cannot ask the nodes: {error}"),
                 }
                 // The leader can be missing from `--servers`. A request for the last offset then shows whether it is reachable.

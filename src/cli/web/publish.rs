@@ -15,12 +15,13 @@ use super::error::{OTHER_EVENT, STOPS, TOO_LARGE, WebError, add_warning};
 use super::parameters::{Parameters, take_time};
 use super::publishers::{NamedPublisher, Publishers};
 use super::source::Source;
+use super::trace::read_trace;
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use crate::base::text::shown;
 use crate::base::units::counted;
 use crate::client::explain_direct_write;
-use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
+use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, Trace, validate_topic};
 use crate::http::{Body, Exchange};
 use crate::ops::import::engine::{self, Job, Progress, Report, Stop};
 use crate::ops::import::event::{Fields, KEY_BYTES_MAX, id_prefix};
@@ -51,10 +52,11 @@ struct Options {
     skips_bad_keys: bool,
     /// When each row expires, or when each other event is due.
     due: Option<Due>,
+    trace: Option<Trace>,
 }
 
 impl Options {
-    fn parse(mut parameters: Parameters) -> Result<Self, WebError> {
+    fn parse(mut parameters: Parameters, trace: Option<Trace>) -> Result<Self, WebError> {
         let topic = parameters.take("topic").unwrap_or_default();
         let source = Source::take(&mut parameters)?;
         let has_lines = parameters.take_flag("lines")? || topic.is_empty();
@@ -87,7 +89,7 @@ impl Options {
                 return Err(WebError::bad_input(format!("bad {name}: use 1 to {limit} bytes")));
             }
         }
-        Ok(Self { topic, source, has_lines, key, id, keeps_first, are_rows, skips_bad_keys, due })
+        Ok(Self { topic, source, has_lines, key, id, keeps_first, are_rows, skips_bad_keys, due, trace })
     }
 }
 
@@ -114,7 +116,7 @@ pub fn publish(
     parameters: Parameters,
     publishers: &Publishers,
 ) -> Result<Value, WebError> {
-    let options = Options::parse(parameters)?;
+    let options = Options::parse(parameters, read_trace(&exchange.request))?;
     check_encoding(exchange)?;
     let tally = match (options.has_lines, read_idempotency_key(exchange, publishers)?) {
         (true, Some(_)) => {
@@ -157,7 +159,9 @@ fn publish_one(
     publishers: &Publishers,
 ) -> Result<Tally, WebError> {
     let attributes = [(KEY_ATTRIBUTE, options.key.as_deref()), (ID_ATTRIBUTE, id)].into_iter();
-    let attributes = Vec::from_iter(attributes.filter_map(|(name, value)| Some((name, value?.as_bytes()))));
+    let mut attributes =
+        Vec::from_iter(attributes.filter_map(|(name, value)| Some((name, value?.as_bytes()))));
+    options.trace.iter().for_each(|trace| trace.add_to(&mut attributes));
     let event = Event::new(&options.topic, body).with_attributes(&attributes);
     let timing = options.due.as_ref().map_or(Timing::Now, Timing::Later);
     let mut tally = Tally::default();
@@ -247,6 +251,7 @@ fn run_engine(
         repeats_timers: false,
         skips_bad_keys: options.skips_bad_keys,
         due: options.due.clone(),
+        trace: options.trace.clone(),
     };
 
     let is_json = topic.is_empty();

@@ -6,7 +6,7 @@
 //! The status of HTTP is sent before the events, so it can't report a later error. An answer with lines then ends with the error as its
 //! last line. An `EventSource` gets an id with each event, and continues from there after a lost connection.
 //!
-//! This file changes nothing in the cluster. Requests with `last` or `before` go to `search.rs`.
+//! This file changes nothing in the cluster. Requests with `first`, `last` or `before` go to `search.rs`.
 //!
 //! [`Streams::new`] raises this process's limit of open files. `rows.rs` also uses [`Streams`] and [`Output`], and `tables.rs` uses
 //! [`Semaphore`].
@@ -20,7 +20,7 @@ use parking_lot::{Condvar, Mutex};
 use super::LINES;
 use super::error::{STOPS, WebError};
 use super::parameters::Parameters;
-use super::search::search;
+use super::search::{search_backwards, search_forwards};
 use super::selection::{Selection, add_warning, add_warnings};
 use crate::base::text::shown;
 use crate::cli::events::place::{Bookmark, parse_end_time};
@@ -181,25 +181,27 @@ impl Range {
     }
 }
 
-pub fn read(
-    exchange: &mut Exchange,
-    mut parameters: Parameters,
-    cluster: &Cluster,
-    streams: &Streams,
-) -> Result<(), WebError> {
-    let selection = Selection::take(&mut parameters)?;
+pub fn read(exchange: &mut Exchange, cluster: &Cluster, streams: &Streams) -> Result<(), WebError> {
+    let key = exchange.request.take_bytes("key").map_err(WebError::bad_input)?;
+    let mut parameters = Parameters::of(&exchange.request)?;
+    let selection = Selection::take(&mut parameters, key)?;
     if let Some(mistake) = selection.topics.iter().find_map(|topic| explain_foreign_wildcard(topic)) {
         add_warning(exchange, &mistake);
     }
     let from = parameters.take("from");
     let from = from.map(|from| ReadFrom::parse("from", &from)).transpose()?;
+    if let Some(count) = parameters.take_number("first")? {
+        parameters.finish()?;
+        let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
+        return search_forwards(exchange, cluster, &selection, count, from);
+    }
     let last = parameters.take_number("last")?;
     let before = parameters.take("before");
     if last.is_some() || before.is_some() {
         parameters.finish()?;
         let before = before.map(|before| ReadFrom::parse("before", &before)).transpose()?;
         let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
-        return search(exchange, cluster, &selection, last, from, before);
+        return search_backwards(exchange, cluster, &selection, last, from, before);
     }
 
     // `accepted` means that the client is an `EventSource`. When it reconnects, the id of its last event replaces `from`.
@@ -390,7 +392,7 @@ impl<'a> Output<'a> {
             } else if self.has_unsent {
                 self.has_unsent = false;
                 self.flush()?;
-            } else if !has_committed_end && self.stream.is_abandoned() {
+            } else if self.stream.is_abandoned() {
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
             } else if position.offset != progress_offset {
                 progress_offset = position.offset;

@@ -175,7 +175,7 @@ impl<'a> Wanted<'a> {
         let page = cluster.table(self.name)?.read_page(&self.prefix, &[])?;
         let snapshot = self.complete(cluster, page)?;
         let subscriber =
-            cluster.subscribe_to_keys(StartAt::Offset(snapshot.offset + 1), self.name, &self.prefix)?;
+            cluster.subscribe_to_changes(StartAt::Offset(snapshot.offset + 1), self.name, &self.prefix)?;
         Ok(Start { snapshot: Some(snapshot), subscriber })
     }
 

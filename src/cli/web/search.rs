@@ -1,10 +1,11 @@
-//! `GET /v1/events` with `last` or `before`: the newest matching events before an offset, for the web page.
+//! `GET /v1/events` with `first`, `last` or `before`: the oldest or the newest matching events from an offset on, for the web page.
 //!
-//! A subscriber reads only forwards, and reading the whole log would take too long. So the search reads a short range before the end, then
-//! a range of twice that length before it, and so on. It stops when the answer is full, or its time is over. The header
-//! `Tercet-Searched-From` says where the next request can continue. The search changes nothing in the cluster.
+//! A search stops when the answer is full, or its time is over. The headers say where the next request can continue. A subscriber reads only
+//! forwards, and reading the whole log would take too long. So a backward search reads a short range before the end, then a range of twice
+//! that length before it, and so on. A search changes nothing in the cluster.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::LINES;
@@ -12,8 +13,9 @@ use super::error::WebError;
 use super::selection::{Selection, add_warning, add_warnings};
 use crate::entry::Passing;
 use crate::http::Exchange;
-use crate::{Cluster, Error, LogEnd, Position, ReadFrom, StartAt, Until};
+use crate::{Cluster, Error, LogEnd, Position, ReadFrom, StartAt, StoredEvent, Until};
 
+const EARLIEST: ReadFrom = ReadFrom::At(StartAt::Earliest);
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: usize = 1_000;
 /// An answer is full at this size. It can exceed the size by one event, because each step keeps its newest match.
@@ -54,6 +56,18 @@ struct Found {
     bytes: usize,
 }
 
+impl Found {
+    fn add_if_matching(&mut self, selection: &Selection, event: &StoredEvent<'_>) {
+        if selection.matches(event) {
+            let mut line = Vec::new();
+            // Writing to memory cannot fail.
+            let _ = selection.print(&mut line, event);
+            self.bytes += line.len();
+            self.lines.push_back(Line { offset: event.offset, bytes: line });
+        }
+    }
+}
+
 /// The oldest offset that a search reads, and the missing events that it may skip without an error.
 struct Oldest {
     offset: u64,
@@ -80,6 +94,31 @@ impl Oldest {
         add_warnings(exchange, &reading);
         Ok(Self { offset: reading.subscriber.position().offset, passing, is_known: true, deleted_before })
     }
+
+    /// Moves on to the stored events if the search has reached deleted ones. Returns any other error.
+    fn pass_deleted(
+        &mut self,
+        exchange: &mut Exchange,
+        cluster: &Cluster,
+        selection: &Selection,
+        error: Error,
+    ) -> Result<(), WebError> {
+        match error {
+            // The oldest stored event is looked up only now, because most searches end sooner.
+            Error::Trimmed { first_offset, .. } if !self.is_known => {
+                let stored = Self::find(exchange, cluster, selection, EARLIEST)?;
+                let deleted_before = stored.deleted_before.max(Some(first_offset));
+                *self = Self { offset: self.offset.max(stored.offset), deleted_before, ..stored };
+            }
+            // Retention has deleted more meanwhile.
+            Error::Trimmed { first_offset, .. } if first_offset > self.offset => {
+                self.offset = first_offset;
+                self.deleted_before = self.deleted_before.max(Some(first_offset));
+            }
+            error => return Err(error.into()),
+        }
+        Ok(())
+    }
 }
 
 /// Turns a place into an offset from 1 to `log_end`, the offset after the last event.
@@ -100,9 +139,97 @@ fn resolve_offset(
     Ok(offset.clamp(1, log_end))
 }
 
-/// Answers with the `count` newest stored matches in a range. It searches backwards in steps that double, for a limited time. The headers
-/// say where the search has ended, and where a search for newer events begins.
-pub fn search(
+/// The places at which a search can begin and end.
+struct Bounds {
+    oldest: Oldest,
+    /// The offset after the last event.
+    log_end: u64,
+}
+
+impl Bounds {
+    fn find(
+        exchange: &mut Exchange,
+        cluster: &Cluster,
+        selection: &Selection,
+        from: Option<ReadFrom>,
+    ) -> Result<Self, WebError> {
+        let mut warnings = Vec::new();
+        let until = Until { log_end: LogEnd::OfNamedNode, ..Until::default() };
+        let log_end = cluster.resolve_read_end(&until, &mut warnings)?.committed_last().unwrap_or(0) + 1;
+        warnings.iter().for_each(|warning| add_warning(exchange, warning));
+        let oldest = match from.unwrap_or(EARLIEST) {
+            from @ ReadFrom::Time(_) => Oldest::find(exchange, cluster, selection, from)?,
+            from => Oldest {
+                offset: resolve_offset(cluster, selection, from, log_end)?,
+                passing: Passing::NONE,
+                is_known: false,
+                deleted_before: None,
+            },
+        };
+        Ok(Self { oldest, log_end })
+    }
+
+    /// Answers with all stored matches of the searched range.
+    fn answer(&self, exchange: &mut Exchange, searched: Range<u64>, found: Found) -> Result<(), WebError> {
+        if let Some(offset) = self.oldest.deleted_before {
+            exchange.add_header("Tercet-Deleted-Before", &offset.to_string());
+        }
+        exchange.add_header("Tercet-Searched-From", &searched.start.to_string());
+        exchange.add_header("Tercet-Next-Offset", &searched.end.to_string());
+        exchange.add_header("Tercet-Offset", &(self.log_end - 1).to_string());
+        let body: Vec<u8> = Vec::from_iter(found.lines.into_iter().map(|line| line.bytes)).concat();
+        Ok(exchange.answer("200 OK", LINES, &body)?)
+    }
+}
+
+fn check_count(name: &str, count: usize) -> Result<usize, WebError> {
+    let error = || WebError::bad_input(format!("bad {name} '{count}': use 1 to {COUNT_MAX}"));
+    (1..=COUNT_MAX).contains(&count).then_some(count).ok_or_else(error)
+}
+
+/// Answers with the `count` oldest stored matches from a place on.
+pub fn search_forwards(
+    exchange: &mut Exchange,
+    cluster: &Cluster,
+    selection: &Selection,
+    count: usize,
+    from: Option<ReadFrom>,
+) -> Result<(), WebError> {
+    let count = check_count("first", count)?;
+    let mut bounds = Bounds::find(exchange, cluster, selection, from)?;
+    let first = bounds.oldest.offset;
+    let mut next = first;
+    let mut found = Found::default();
+    let deadline = Instant::now() + SEARCH_TIME;
+    while next < bounds.log_end {
+        let mut read = || {
+            let from = ReadFrom::Passing(StartAt::Offset(next), bounds.oldest.passing);
+            let mut subscriber = selection.subscribe(cluster, from)?;
+            subscriber.end_before(bounds.log_end);
+            while !subscriber.has_ended()
+                && found.lines.len() < count
+                && found.bytes < BYTES_MAX
+                && Instant::now() < deadline
+            {
+                subscriber.next(WAIT)?.inspect(|event| found.add_if_matching(selection, event));
+                next = subscriber.position().offset.min(bounds.log_end);
+            }
+            Ok(())
+        };
+        match read() {
+            Ok(()) => break,
+            Err(Error::EventsLost { skipped: Some(skipped), .. }) if skipped.end > next => next = skipped.end,
+            Err(error) => {
+                bounds.oldest.pass_deleted(exchange, cluster, selection, error)?;
+                next = next.max(bounds.oldest.offset);
+            }
+        }
+    }
+    bounds.answer(exchange, first..next, found)
+}
+
+/// Answers with the `count` newest stored matches in a range. It searches in steps that double.
+pub fn search_backwards(
     exchange: &mut Exchange,
     cluster: &Cluster,
     selection: &Selection,
@@ -110,25 +237,10 @@ pub fn search(
     from: Option<ReadFrom>,
     before: Option<ReadFrom>,
 ) -> Result<(), WebError> {
-    let count = count.unwrap_or(COUNT_DEFAULT);
-    if !(1..=COUNT_MAX).contains(&count) {
-        return Err(WebError::bad_input(format!("bad last '{count}': use 1 to {COUNT_MAX}")));
-    }
-    let mut warnings = Vec::new();
-    let until = Until { log_end: LogEnd::OfNamedNode, ..Until::default() };
-    let log_end = cluster.resolve_read_end(&until, &mut warnings)?.committed_last().unwrap_or(0) + 1;
-    warnings.iter().for_each(|warning| add_warning(exchange, warning));
-
-    let earliest = ReadFrom::At(StartAt::Earliest);
-    let mut oldest = match from.unwrap_or(earliest) {
-        from @ ReadFrom::Time(_) => Oldest::find(exchange, cluster, selection, from)?,
-        from => Oldest {
-            offset: resolve_offset(cluster, selection, from, log_end)?,
-            passing: Passing::NONE,
-            is_known: false,
-            deleted_before: None,
-        },
-    };
+    let count = check_count("last", count.unwrap_or(COUNT_DEFAULT))?;
+    let mut bounds = Bounds::find(exchange, cluster, selection, from)?;
+    let log_end = bounds.log_end;
+    let oldest = &mut bounds.oldest;
     let end = before.map_or(Ok(log_end), |before| resolve_offset(cluster, selection, before, log_end))?;
 
     // `found` has all matches from this offset up to `end`.
@@ -142,19 +254,6 @@ pub fn search(
         let space = Space { lines: count - found.lines.len(), bytes: BYTES_MAX - found.bytes };
         let Searched { found: older, from } =
             match search_step(cluster, selection, oldest.passing, start..searched_from, space, deadline) {
-                // The step has reached deleted events. The oldest stored event is looked up only now, because most searches end sooner.
-                Err(Error::Trimmed { first_offset, .. }) if !oldest.is_known => {
-                    let stored = Oldest::find(exchange, cluster, selection, earliest)?;
-                    let deleted_before = stored.deleted_before.max(Some(first_offset));
-                    oldest = Oldest { offset: oldest.offset.max(stored.offset), deleted_before, ..stored };
-                    continue;
-                }
-                // Retention has deleted more meanwhile.
-                Err(Error::Trimmed { first_offset, .. }) if first_offset > oldest.offset => {
-                    oldest.offset = first_offset;
-                    oldest.deleted_before = oldest.deleted_before.max(Some(first_offset));
-                    continue;
-                }
                 // The step has begun among skipped offsets. It is repeated for the events after them, and the next one ends before them.
                 Err(Error::EventsLost { skipped: Some(skipped), .. }) if skipped.start >= oldest.offset => {
                     match searched_from.checked_sub(skipped.end) {
@@ -166,7 +265,10 @@ pub fn search(
                 Ok(Some(searched)) => searched,
                 // The time is over. The matches of the unfinished step are dropped, because newer matches of its range may be missing.
                 Ok(None) => break,
-                Err(error) => return Err(error.into()),
+                Err(error) => {
+                    oldest.pass_deleted(exchange, cluster, selection, error)?;
+                    continue;
+                }
             };
         found.bytes += older.bytes;
         older.lines.into_iter().rev().for_each(|line| found.lines.push_front(line));
@@ -179,13 +281,7 @@ pub fn search(
         }
     }
 
-    if let Some(offset) = oldest.deleted_before {
-        exchange.add_header("Tercet-Deleted-Before", &offset.to_string());
-    }
-    exchange.add_header("Tercet-Searched-From", &searched_from.to_string());
-    exchange.add_header("Tercet-Next-Offset", &end.to_string());
-    let body: Vec<u8> = Vec::from_iter(found.lines.into_iter().map(|line| line.bytes)).concat();
-    Ok(exchange.answer("200 OK", LINES, &body)?)
+    bounds.answer(exchange, searched_from..end, found)
 }
 
 /// The newest matches in a range that fit into `space`. The newest one is kept even if it is too large. `None`: the time was over first.
@@ -193,7 +289,7 @@ fn search_step(
     cluster: &Cluster,
     selection: &Selection,
     passing: Passing,
-    range: std::ops::Range<u64>,
+    range: Range<u64>,
     space: Space,
     deadline: Instant,
 ) -> Result<Option<Searched>, Error> {
@@ -205,16 +301,7 @@ fn search_step(
         if Instant::now() >= deadline {
             return Ok(None);
         }
-        let Some(event) = subscriber.next(WAIT)? else { continue };
-        if !selection.matches(&event) {
-            continue;
-        }
-        let mut line = Vec::new();
-        // Writing to memory cannot fail.
-        let _ = selection.print(&mut line, &event);
-        found.bytes += line.len();
-        found.lines.push_back(Line { offset: event.offset, bytes: line });
-
+        subscriber.next(WAIT)?.inspect(|event| found.add_if_matching(selection, event));
         // Newer matches replace the oldest ones.
         while found.lines.len() > space.lines || (found.bytes > space.bytes && found.lines.len() > 1) {
             if let Some(oldest) = found.lines.pop_front() {

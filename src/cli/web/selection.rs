@@ -1,6 +1,6 @@
 //! Which events a request wants, and how they are printed. Streams, searches and the changes of a table share this.
 //!
-//! The subscriber selects topics and keys. The parameter `contains` is checked here, for each event that arrives.
+//! The subscriber selects topics, keys and attributes. The parameter `contains` is checked here, for each event that arrives.
 //!
 //! This file opens subscribers and adds headers to the answer. It changes nothing in the cluster.
 
@@ -9,9 +9,12 @@ use std::time::SystemTime;
 
 use super::error::WebError;
 use super::parameters::Parameters;
+use crate::base::text::shown;
+use crate::cli::args::parse_attribute;
 use crate::cli::events::place::passing_suffix;
 use crate::cli::events::print::Printer;
 use crate::cli::events::rows::write_change;
+use crate::entry::{KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, check_wanted};
 use crate::http::Exchange;
 use crate::{Change, Cluster, Error, Read, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until};
 
@@ -34,20 +37,36 @@ pub fn add_warnings(exchange: &mut Exchange, reading: &Reading) {
 pub struct Selection {
     /// The topic filters. An empty list selects all topics.
     pub topics: Vec<String>,
+    /// The attributes that each event must have, also its key.
+    attributes: Vec<(String, Vec<u8>)>,
     /// The parameter `contains`: a text that the body must contain.
     text: Option<String>,
+    /// The text can also be in the error of a dead letter.
+    searches_errors: bool,
     printer: Printer,
     /// Set only for the changes of a table: the prefix of the wanted keys. `topics` then has only that table.
     prefix: Option<Vec<u8>>,
 }
 
 impl Selection {
-    pub fn take(parameters: &mut Parameters) -> Result<Self, WebError> {
+    /// `key` is that parameter, which needn't be text.
+    pub fn take(parameters: &mut Parameters, key: Option<Vec<u8>>) -> Result<Self, WebError> {
+        let mut attributes = Vec::from_iter(key.map(|key| (KEY_ATTRIBUTE.to_owned(), key)));
+        while let Some(text) = parameters.take("attribute") {
+            let bad = |advice| WebError::bad_input(format!("bad attribute '{}': {advice}", shown(&text)));
+            attributes.push(parse_attribute(&text).map_err(bad)?);
+        }
+        attributes
+            .iter()
+            .try_for_each(|(name, value)| check_wanted(name, value))
+            .map_err(WebError::bad_input)?;
         // An incomplete read always fails, so this flag has no effect.
         parameters.take_flag("strict")?;
         Ok(Self {
             topics: std::iter::from_fn(|| parameters.take("topic")).collect(),
+            attributes,
             text: parameters.take("contains"),
+            searches_errors: parameters.take_flag("in_errors")?,
             printer: parameters.take_number("body_max")?.map_or(Printer::Json, Printer::Shortened),
             prefix: None,
         })
@@ -56,7 +75,14 @@ impl Selection {
     pub fn of_changes(table: &str, prefix: &[u8]) -> Self {
         let topics = vec![table.to_owned()];
         let prefix = Some(prefix.to_vec());
-        Self { topics, text: None, printer: Printer::Json, prefix }
+        Self {
+            topics,
+            attributes: Vec::new(),
+            text: None,
+            searches_errors: false,
+            printer: Printer::Json,
+            prefix,
+        }
     }
 
     fn list_filters(&self) -> Vec<&str> {
@@ -64,11 +90,16 @@ impl Selection {
         if self.topics.is_empty() { vec![""] } else { self.topics.iter().map(String::as_str).collect() }
     }
 
+    fn open_read(&self, cluster: &Cluster, from: ReadFrom, until: Until) -> Result<Reading, Error> {
+        let attributes = &Vec::from_iter(self.attributes.iter().map(|(name, value)| (&**name, &**value)));
+        cluster.open_read(&Read { filters: &self.list_filters(), attributes, from, until })
+    }
+
     pub fn open(&self, cluster: &Cluster, from: ReadFrom, until: Until) -> Result<Reading, WebError> {
         let filters = &self.list_filters();
         let from = from.check(cluster)?;
         let Some(prefix) = &self.prefix else {
-            return Ok(cluster.open_read(&Read { filters, from, until })?);
+            return Ok(self.open_read(cluster, from, until)?);
         };
         let mut warnings = Vec::new();
         // The watcher of a table must get each change, so it may not skip missing events.
@@ -78,13 +109,13 @@ impl Selection {
                 StartAt::Offset(cluster.find_offset_since_in(filters, time, &mut warnings)?)
             }
         };
-        let subscriber = cluster.subscribe_to_keys(start, filters[0], prefix)?;
+        let subscriber = cluster.subscribe_to_changes(start, filters[0], prefix)?;
         Ok(Reading::new(subscriber, warnings))
     }
 
     /// Opens a subscriber for one step of a search. Its warnings are dropped, because the search reports deleted events itself.
     pub fn subscribe(&self, cluster: &Cluster, from: ReadFrom) -> Result<Subscriber, Error> {
-        Ok(cluster.open_read(&Read::new(&self.list_filters(), from))?.subscriber)
+        Ok(self.open_read(cluster, from, Until::default())?.subscriber)
     }
 
     /// The first stored event of this selection from `time` on.
@@ -98,10 +129,12 @@ impl Selection {
             return Change::find(event, prefix).is_some();
         }
         let Some(text) = self.text.as_deref().filter(|text| !text.is_empty()) else { return true };
-        match std::str::from_utf8(event.body) {
-            Ok(body) => body.contains(text),
-            Err(_) => event.body.windows(text.len()).any(|part| part == text.as_bytes()),
-        }
+        let contains = |bytes: &[u8]| match std::str::from_utf8(bytes) {
+            Ok(all) => all.contains(text),
+            Err(_) => bytes.windows(text.len()).any(|part| part == text.as_bytes()),
+        };
+        contains(event.body)
+            || (self.searches_errors && event.attributes.get(LETTER_ERROR_ATTRIBUTE).is_some_and(contains))
     }
 
     pub fn print(&self, out: &mut impl Write, event: &StoredEvent<'_>) -> io::Result<()> {

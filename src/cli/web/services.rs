@@ -11,6 +11,7 @@ use super::error::WebError;
 use super::parameters::Parameters;
 use super::publish::read_idempotency_key;
 use super::publishers::{Publishers, is_safe_to_repeat};
+use super::trace::read_trace;
 use super::upload::{check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::cli::events::call::with_call;
@@ -104,7 +105,12 @@ impl Services {
         let id = read_idempotency_key(exchange, publishers)?;
         let (body, share) = read_body(exchange, &publishers.budget, "call", EVENT_BODY_BYTES_MAX)?;
 
-        let send = |event: Event<'_>| self.send_call(&publishers.cluster, name, event);
+        let trace = read_trace(&exchange.request);
+        let send = |event: Event<'_>| {
+            let mut attributes = event.attributes.to_vec();
+            trace.iter().for_each(|trace| trace.add_to(&mut attributes));
+            self.send_call(&publishers.cluster, name, event.with_attributes(&attributes))
+        };
         let reply = with_call(&topic, &body, key.as_deref(), id.as_deref(), send).map_err(explain)?;
         drop(body);
         drop(share);

@@ -13,6 +13,7 @@ use super::conditions::Conditions;
 use super::error::{WebError, add_warning};
 use super::parameters::{Parameters, take_time};
 use super::read::{Permit, Semaphore};
+use super::trace::read_trace;
 use super::upload::{Budgets, read_body};
 use super::{JSON, TIMEOUT};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
@@ -181,8 +182,10 @@ impl Tables {
 
         let body = is_put.then(|| read_body(exchange, budget, "value", EVENT_BODY_BYTES_MAX)).transpose()?;
         let value = body.as_ref().map(|(bytes, _share)| Value { bytes: bytes.as_slice(), expiry });
-        let Written { offset, is_new } =
-            self.lend(name, is_put, |table| write(table, key, value, &conditions))?;
+        let Written { offset, is_new } = self.lend(name, is_put, |table| {
+            table.set_trace(read_trace(&exchange.request));
+            write(table, key, value, &conditions)
+        })?;
         // The value's memory returns to the budget before the answer is sent, which a slow client can delay.
         drop(body);
 

@@ -17,18 +17,26 @@ use crate::http::Request;
 const COUNT_DEFAULT: usize = 1000;
 const COUNT_MAX: usize = 100_000;
 
-pub fn list(request: &Request, tables: &Tables) -> Result<Value, WebError> {
+pub fn list(request: &mut Request, tables: &Tables) -> Result<Value, WebError> {
+    let prefix = request.take_bytes("prefix").map_err(WebError::bad_input)?;
     let mut parameters = Parameters::of(request)?;
     let filter = parameters.take("topic").unwrap_or_default();
     let count = parameters.take_number("count")?.unwrap_or(COUNT_DEFAULT);
+    let skipped: usize = parameters.take_number("skip")?.unwrap_or(0);
     parameters.finish()?;
-    if count > COUNT_MAX {
-        return Err(WebError::bad_input(format!("bad count '{count}': use at most {COUNT_MAX}")));
+    let end = skipped.saturating_add(count);
+    if end > COUNT_MAX {
+        return Err(WebError::bad_input(format!(
+            "bad count '{count}': use at most {COUNT_MAX}, together with skip"
+        )));
     }
-    let _large = (count > COUNT_DEFAULT).then(|| tables.open_large()).transpose()?;
+    let _large = (end > COUNT_DEFAULT).then(|| tables.open_large()).transpose()?;
     // One more timer shows whether the answer is complete.
-    let timers = tables.take_turn(false, || tables.cluster.timers().list(&filter, count + 1))?;
-    Ok(timers_json(&timers, count))
+    let timers = tables.take_turn(false, || match &prefix {
+        Some(prefix) => tables.cluster.timers().find(&filter, prefix, end + 1),
+        None => tables.cluster.timers().list(&filter, end + 1),
+    })?;
+    Ok(timers_json(timers.get(skipped..).unwrap_or_default(), count))
 }
 
 pub fn cancel(request: &mut Request, tables: &Tables) -> Result<Value, WebError> {

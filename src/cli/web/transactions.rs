@@ -9,6 +9,7 @@ use super::parameters::Parameters;
 use super::publish::read_idempotency_key;
 use super::publishers::Publishers;
 use super::tables::Tables;
+use super::trace::read_trace;
 use super::upload::read_body;
 use crate::cli::events::transaction::{self, JSON_BYTES_MAX, Stored, has_puts, parse, to_json};
 use crate::http::Exchange;
@@ -30,6 +31,7 @@ pub fn commit(
         return Err(WebError::bad_input("`id` and Idempotency-Key differ; remove one"));
     }
     request.id = request.id.or(header_id);
+    read_trace(&exchange.request).iter().for_each(|trace| request.add_trace(trace));
 
     let Stored { committed, warnings, logged_warnings } =
         tables.take_turn(has_puts(&request), || transaction::commit(&tables.cluster, &request))?;

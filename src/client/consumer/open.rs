@@ -154,6 +154,7 @@ struct Wanted<'a> {
 fn open(cluster: &Cluster, wanted: &Wanted<'_>) -> Result<Consumer, Error> {
     let name = wanted.name;
     check_consumer_name(name)?;
+    assert!(wanted.read.attributes.is_empty(), "a consumer's position would skip the other events");
     let filter = Filter::parse(wanted.read.filters)?;
     if filter.names(&dead_letter_topic(name)) {
         warn(format_args!(

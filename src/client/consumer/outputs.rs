@@ -21,7 +21,7 @@ use crate::client::system::System;
 use crate::client::table::{StateOfEvent, check_key, send_change};
 use crate::entry::{
     DEAD_LETTER_SUFFIX, EventParts, EventView, INCOMPLETE_LETTER, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
-    LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, REPLY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange,
+    LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, REPLY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, Trace,
     checked_events, encode_event, next_checked,
 };
 
@@ -59,6 +59,8 @@ impl Limit {
 /// The cluster writes a consumer's outputs together with its position, or not at all. One event has at most 1,024, with 1 MiB together.
 /// Each put, delete, timer and cancel is an output too.
 ///
+/// The outputs inherit the event's attributes `traceparent` and `tracestate`, unless they have their own, or are near a limit.
+///
 /// A service can have 64 MiB of outputs for one event. Other events can come between them only if they exceed a consumer's limits.
 #[derive(Debug)]
 pub struct Outputs {
@@ -95,6 +97,8 @@ pub struct Outputs {
     has_rows: bool,
     /// The cache of the consumer's table, if it has a table as its state.
     state: Option<StateOfEvent>,
+    /// The event's trace, which the outputs inherit.
+    trace: Option<Box<Trace>>,
 }
 
 impl Outputs {
@@ -108,6 +112,10 @@ impl Outputs {
 
     pub(super) fn of_attempt(self, number: u64, is_takeover: bool, state: Option<StateOfEvent>) -> Self {
         Self { number, is_takeover, state, ..self }
+    }
+
+    pub(super) fn with_trace_of(self, event: &StoredEvent<'_>) -> Self {
+        Self { trace: Trace::of(event.attributes).map(Box::new), ..self }
     }
 
     pub(super) fn with_system(self, system: Arc<dyn System>) -> Self {
@@ -130,11 +138,12 @@ impl Outputs {
         first_sequence: Sequence,
         is_extended: bool,
     ) -> Self {
-        Self {
+        let outputs = Self {
             written_unix_ns: Some(event.written_unix_ns),
-            limit: if is_extended { Limit::OF_SERVICE } else { Limit::OF_OLD_EVENTS },
+            limit: Limit::OF_OLD_EVENTS,
             ..Self::empty(Arc::clone(writer), Offset(event.offset), first_sequence)
-        }
+        };
+        if is_extended { Self { limit: Limit::OF_SERVICE, ..outputs }.with_trace_of(event) } else { outputs }
     }
 
     const fn empty(writer: Arc<str>, event: Offset, first_sequence: Sequence) -> Self {
@@ -158,6 +167,7 @@ impl Outputs {
             was_asked: AtomicBool::new(false),
             has_rows: false,
             state: None,
+            trace: None,
         }
     }
 
@@ -468,7 +478,24 @@ impl Outputs {
 
     /// The number of outputs, and the encoded events.
     pub(crate) fn into_encoded(self) -> (u32, Vec<u8>) {
-        (self.count, self.bytes)
+        let traced = self.trace.as_deref().and_then(|trace| self.encode_with(trace));
+        (self.count, traced.unwrap_or(self.bytes))
+    }
+
+    /// The trace is added last, so that it makes no attempt fail. `None`: the outputs would exceed their limit, or no longer fit into one
+    /// entry.
+    fn encode_with(&self, trace: &Trace) -> Option<Vec<u8>> {
+        let limit = if self.bytes.len() <= EVENT_BYTES_MAX { EVENT_BYTES_MAX } else { self.limit.bytes };
+        let mut traced = Vec::new();
+        for event in checked_events(&self.bytes) {
+            let mut attributes = Vec::from_iter(event.attributes);
+            trace.add_to(&mut attributes);
+            encode_event(&mut traced, &event.to_parts(&attributes)).expect("a trace keeps an event valid");
+            if traced.len() > limit {
+                return None;
+            }
+        }
+        Some(traced)
     }
 }
 
@@ -478,4 +505,34 @@ pub(super) fn dead_letter_topic(consumer: &str) -> String {
 
 pub(super) fn is_dead_letter_topic(topic: &str) -> bool {
     topic.ends_with(DEAD_LETTER_SUFFIX)
+}
+
+#[cfg(all(test, feature = "node"))]
+mod tests {
+    use super::{Event, Outputs, Sequence, StoredEvent, checked_events, encode_event, next_checked};
+
+    #[test]
+    fn service_inherits_a_trace_only_after_its_first_comparison() {
+        let mut encoded = Vec::new();
+        let input = Event::new("in", "").with_attributes(&[("traceparent", b"p")]).with_timestamp_unix_ns(1);
+        encode_event(&mut encoded, &input.to_parts(Sequence(1))).unwrap();
+        let event = StoredEvent {
+            offset: 1,
+            index: 1,
+            topic: "in",
+            producer: "p",
+            sequence: 1,
+            timestamp_unix_ns: 1,
+            written_unix_ns: 1,
+            priority: 0,
+            body: &[],
+            attributes: next_checked(&encoded).unwrap().0.attributes,
+        };
+        for (is_extended, expected) in [(false, None), (true, Some(&b"p"[..]))] {
+            let mut outputs = Outputs::of_service(&"service".into(), &event, Sequence(1), is_extended);
+            outputs.send(Event::new("out", "")).unwrap();
+            let (_, bytes) = outputs.into_encoded();
+            assert_eq!(checked_events(&bytes).next().unwrap().attributes.get("traceparent"), expected);
+        }
+    }
 }

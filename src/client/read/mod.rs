@@ -21,7 +21,7 @@ use super::error::Error;
 use super::error::warn::log_warnings;
 use super::subscriber::filter::Filter;
 use super::subscriber::{StartAt, Subscriber};
-use crate::entry::Passing;
+use crate::entry::{KEY_ATTRIBUTE, Passing};
 
 /// Where a read starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,6 +62,8 @@ pub struct Until {
 pub struct Read<'a> {
     /// As for [`Cluster::subscribe_to`].
     pub filters: &'a [&'a str],
+    /// The names and values of attributes that each event must have, such as its key.
+    pub attributes: &'a [(&'a str, &'a [u8])],
     /// Where it starts.
     pub from: ReadFrom,
     /// Where it ends.
@@ -72,7 +74,7 @@ impl<'a> Read<'a> {
     /// A read without an end.
     #[must_use]
     pub fn new(filters: &'a [&'a str], from: ReadFrom) -> Self {
-        Self { filters, from, until: Until::default() }
+        Self { filters, attributes: &[], from, until: Until::default() }
     }
 }
 
@@ -142,6 +144,32 @@ impl Cluster {
         Ok(self.open_read(&Read::new(filters, ReadFrom::At(from)))?.into_subscriber())
     }
 
+    /// Like [`subscribe_to`](Self::subscribe_to), for the events whose attribute `key` has exactly this value. The node finds them without
+    /// reading the whole log.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
+    /// let mut order = cluster.subscribe_by_key(tercet::StartAt::Earliest, &["orders.*"], "order-1001")?;
+    /// order.end_before(cluster.last_offset()?.unwrap_or(0) + 1);
+    /// while let Some(event) = order.next(Duration::MAX)? {
+    ///     println!("{} {}", event.offset, event.topic);
+    /// }
+    /// # Ok::<(), tercet::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The key is empty, or longer than an event allows. And those of `subscribe`.
+    pub fn subscribe_by_key(
+        &self,
+        from: StartAt,
+        filters: &[&str],
+        key: impl AsRef<[u8]>,
+    ) -> Result<Subscriber, Error> {
+        let attributes = &[(KEY_ATTRIBUTE, key.as_ref())];
+        Ok(self.open_read(&Read { attributes, ..Read::new(filters, ReadFrom::At(from)) })?.into_subscriber())
+    }
+
     /// Starts at the oldest event from which on none of this filter is missing. Unlike `earliest`, that can skip stored events.
     #[cfg(feature = "cli")]
     pub(crate) fn subscribe_after_gaps(&self, filter: &str) -> Result<Subscriber, Error> {
@@ -155,7 +183,8 @@ impl Cluster {
     /// As for [`subscribe_to`](Self::subscribe_to). A time, and the end of the log, need a leader.
     #[doc(hidden)]
     pub fn open_read(&self, read: &Read<'_>) -> Result<Reading, Error> {
-        let filter = Filter::parse(read.filters)?;
+        let mut filter = Filter::parse(read.filters)?;
+        read.attributes.iter().try_for_each(|(name, value)| filter.require(name, value))?;
         let mut warnings = Vec::new();
         // Before the subscription, because the end is the last event at the time of this call.
         let end = self.resolve_read_end(&read.until, &mut warnings)?;

@@ -285,7 +285,7 @@ impl Feed {
         // An empty prefix is sent too, because this mode also makes the node stop a watcher at erased changes.
         let mode = if let Some(prefix) = &self.filter.key_prefix {
             SubscribeMode::Keys { prefix }
-        } else if let Some(AttributeFilter { name, values, is_excluding }) = &self.filter.attribute {
+        } else if let Some(AttributeFilter { name, values, is_excluding }) = self.filter.attributes.first() {
             SubscribeMode::Selected { passing, name, values, is_excluding: *is_excluding }
         } else if asks_for_stored || !passing.is_none() {
             SubscribeMode::Stored { passing }
@@ -347,7 +347,7 @@ impl Feed {
                                 excluded.covers(bytes, current.origin(), &self.filter)
                             }) || (self.may_have_retries
                                 && is_withheld(bytes, current.origin(), self.excluded.as_ref()));
-                        if self.filter.matches(raw.topic_text(bytes)) && !is_excluded {
+                        if self.filter.selects(raw, bytes) && !is_excluded {
                             // The node may have left out entries before it.
                             self.position = Some(current.next_offset);
                             return Ok(true);

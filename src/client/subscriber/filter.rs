@@ -8,7 +8,9 @@ use crate::base::limits::FILTERS_MAX;
 use crate::base::text::shown;
 use crate::client::error::Error;
 use crate::client::error::warn::{FILTER_WARNINGS, take_filter_warning, warn};
-use crate::entry::{AttributeFilter, is_internal_topic, matches_prefix, validate_topic};
+use crate::entry::{
+    AttributeFilter, RawEvent, check_wanted, is_internal_topic, matches_prefix, validate_topic,
+};
 
 /// One or more topics, or prefixes that end in `*`. An empty one selects everything.
 #[derive(Clone, Debug)]
@@ -19,8 +21,8 @@ pub(crate) struct Filter {
     text: String,
     /// Only for the watcher of a table. Nodes can leave out events whose keys don't begin with this.
     pub key_prefix: Option<Vec<u8>>,
-    /// Nodes can leave out the events that this doesn't select.
-    pub attribute: Option<AttributeFilter>,
+    /// Each of these must select an event. Nodes check only the first one, and those of release 0.5 none.
+    pub attributes: Vec<AttributeFilter>,
 }
 
 impl Filter {
@@ -53,7 +55,16 @@ impl Filter {
         if parts.iter().any(|part| part == "*") {
             parts.retain(|part| part == "*" || is_internal_topic(part));
         }
-        Ok(Self { text: parts.join(" "), parts, key_prefix: None, attribute: None })
+        Ok(Self { text: parts.join(" "), parts, key_prefix: None, attributes: Vec::new() })
+    }
+
+    /// An event must have this attribute too.
+    pub fn require(&mut self, name: &str, value: &[u8]) -> Result<(), Error> {
+        check_wanted(name, value).map_err(Error::BadName)?;
+        let filter = AttributeFilter::new(name, [value].into_iter(), false);
+        // Nodes find a key without reading the whole log.
+        self.attributes.insert(if filter.as_key().is_some() { 0 } else { self.attributes.len() }, filter);
+        Ok(())
     }
 
     pub fn error(text: &str) -> Error {
@@ -71,6 +82,13 @@ impl Filter {
     /// Whether it selects this topic without a wildcard.
     pub fn names(&self, topic: &str) -> bool {
         self.parts.iter().any(|part| part == topic)
+    }
+
+    /// `bytes` begin with this event.
+    #[inline]
+    pub fn selects(&self, event: &RawEvent, bytes: &[u8]) -> bool {
+        self.matches(event.topic_text(bytes))
+            && self.attributes.iter().all(|filter| filter.selects(event.content(bytes).attributes))
     }
 
     pub fn matches(&self, topic: &str) -> bool {

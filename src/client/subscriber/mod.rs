@@ -501,13 +501,18 @@ impl Subscriber {
 impl Cluster {
     /// Subscribes to the changes of a table's keys with this prefix. The subscriber can also return events with other keys.
     #[doc(hidden)]
-    pub fn subscribe_to_keys(&self, from: StartAt, table: &str, prefix: &[u8]) -> Result<Subscriber, Error> {
+    pub fn subscribe_to_changes(
+        &self,
+        from: StartAt,
+        table: &str,
+        prefix: &[u8],
+    ) -> Result<Subscriber, Error> {
         let mut filter = Filter::parse(&[table])?;
         filter.key_prefix = Some(prefix.to_vec());
         Subscriber::open(self, from, filter, Some(Passing::NONE))
     }
 
-    /// Subscribes to a topic, and passes lost events. Nodes can leave out the events that `attribute` doesn't select.
+    /// Subscribes to a topic, and passes lost events. It gets only the events that `attribute` selects.
     #[doc(hidden)]
     pub fn subscribe_to_selected(
         &self,
@@ -516,7 +521,7 @@ impl Cluster {
         attribute: Option<AttributeFilter>,
     ) -> Result<Subscriber, Error> {
         let mut filter = Filter::parse(&[topic])?;
-        filter.attribute = attribute;
+        filter.attributes.extend(attribute);
         Subscriber::open(self, StartAt::Offset(offset), filter, Some(Passing::LOSSES))
     }
 

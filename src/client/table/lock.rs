@@ -182,7 +182,7 @@ impl Holder {
         }
         let cluster = self.table.cluster();
         let from = StartAt::Offset(offset.next().0);
-        let mut log = match cluster.subscribe_to_keys(from, &self.table.name, &self.key) {
+        let mut log = match cluster.subscribe_to_changes(from, &self.table.name, &self.key) {
             Err(Error::Trimmed { .. }) => return Ok(true),
             log => log?,
         };

@@ -38,7 +38,7 @@ use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX};
 use crate::base::text::shown;
 use crate::client::error::warn::warn;
-use crate::entry::{CORRECTION_ATTRIBUTE, KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, validate_topic};
+use crate::entry::{CORRECTION_ATTRIBUTE, KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, Trace, validate_topic};
 use crate::protocol::client::{ReadKind, TableRead};
 
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -107,6 +107,8 @@ pub struct Table {
     page_bytes: u32,
     /// Its writes may change the state of a consumer.
     is_forced: bool,
+    /// Its writes carry this trace.
+    trace: Option<Trace>,
 }
 
 pub(crate) fn check_table_name(name: &str) -> Result<(), Error> {
@@ -202,7 +204,7 @@ impl Cluster {
 
 impl Table {
     const fn new(pool: Arc<TablePool>, name: String) -> Self {
-        Self { pool, name, page_bytes: u32::MAX, is_forced: false }
+        Self { pool, name, page_bytes: u32::MAX, is_forced: false, trace: None }
     }
 
     /// Its writes are corrections, which may change the state of a consumer. The leader first ends that consumer's epoch.
@@ -213,10 +215,17 @@ impl Table {
     }
 
     fn send_change<T>(&self, change: RowChange<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
-        send_change(change, |event| match self.is_forced {
-            true => send(event.with_attributes(&[event.attributes, &[(CORRECTION_ATTRIBUTE, &[])]].concat())),
-            false => send(event),
+        send_change(change, |event| {
+            let mut attributes = event.attributes.to_vec();
+            attributes.extend(self.is_forced.then_some((CORRECTION_ATTRIBUTE, &[][..])));
+            self.trace.iter().for_each(|trace| trace.add_to(&mut attributes));
+            send(event.with_attributes(&attributes))
         })
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn set_trace(&mut self, trace: Option<Trace>) {
+        self.trace = trace;
     }
 
     /// Its name.

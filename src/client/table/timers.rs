@@ -67,13 +67,7 @@ impl Timers {
     /// # Errors
     /// The filter is not valid, it names topics that this client may not read, or there is no leader in time.
     pub fn list(&self, filter: &str, count_max: usize) -> Result<Vec<Timer>, Error> {
-        if filter.starts_with(LATER_PREFIX) {
-            // The user has named a table of timers instead of its topic. `later_table` refuses that prefix, with an error that says so.
-            later_table(filter.trim_end_matches('*'))?;
-        }
-        let filter = Filter::parse(&[filter])?;
-        let may_read = |filter: &str| self.0.read(|reader| reader.admin.may_read(filter));
-        self.0.cluster.check_listing(&filter, may_read)?;
+        let filter = self.check_filter(filter)?;
         let read = |clock: DueClock| {
             // In a read of timers, the key is the clock's number followed by the topic filter.
             let key = [&[clock as u8], filter.text().as_bytes()].concat();
@@ -95,6 +89,36 @@ impl Timers {
             if unix_left < log_left { unix_timers.next() } else { log_timers.next() }
         });
         Ok(merged.take(count_max).collect())
+    }
+
+    fn check_filter(&self, filter: &str) -> Result<Filter, Error> {
+        if filter.starts_with(LATER_PREFIX) {
+            // The user has named a table of timers instead of its topic. `later_table` refuses that prefix, with an error that says so.
+            later_table(filter.trim_end_matches('*'))?;
+        }
+        let filter = Filter::parse(&[filter])?;
+        let may_read = |filter: &str| self.0.read(|reader| reader.admin.may_read(filter));
+        self.0.cluster.check_listing(&filter, may_read)?;
+        Ok(filter)
+    }
+
+    /// The first timers whose names begin with `prefix`, ordered by topic and name.
+    #[cfg(feature = "cli")]
+    pub(crate) fn find(&self, filter: &str, prefix: &[u8], count_max: usize) -> Result<Vec<Timer>, Error> {
+        let filter = self.check_filter(filter)?;
+        let mut timers = Vec::new();
+        for status in self.0.cluster.tables()? {
+            let is_wanted =
+                crate::entry::target_topic(&status.name).is_some_and(|topic| filter.matches(topic));
+            if is_wanted && timers.len() < count_max {
+                let table = Table::new(Arc::clone(&self.0), status.name);
+                let read = table.first_page(prefix)?;
+                let pages = self.0.read(|reader| reader.read_pages(read, count_max - timers.len()))?;
+                timers.extend(pages.rows.into_iter().filter_map(Timer::of));
+            }
+        }
+        timers.truncate(count_max);
+        Ok(timers)
     }
 
     /// Cancels a timer. True: its event is never published. False: there is no such timer, for example because it has fired.

@@ -184,6 +184,33 @@ impl Transaction {
         });
     }
 
+    /// Gives each write the trace, unless the writes would then be too large.
+    #[cfg(feature = "cli")]
+    pub(crate) fn add_trace(&mut self, trace: &crate::entry::Trace) {
+        // Committing adds a header and some attributes to each write.
+        const OVERHEAD_BYTES: usize = 512;
+        let mut traced = Vec::new();
+        let mut bytes = 0;
+        for write in &self.writes {
+            let mut attributes = write.borrow_attributes();
+            trace.add_to(&mut attributes);
+            let name_bytes = if let OwnedTiming::Later(Due { name: Some(name), .. }) = &write.timing {
+                name.len()
+            } else {
+                0
+            };
+            bytes += OVERHEAD_BYTES + 2 * write.topic.len() + write.body.len() + name_bytes;
+            bytes += attributes.iter().map(|(name, value)| 3 + name.len() + value.len()).sum::<usize>();
+            if bytes > EVENT_BYTES_MAX {
+                return;
+            }
+            traced.push(Vec::from_iter(
+                attributes.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec())),
+            ));
+        }
+        self.writes.iter_mut().zip(traced).for_each(|(write, attributes)| write.attributes = attributes);
+    }
+
     /// Passes the writes to `take` as a publisher gets them: the first has the id, and those without a timestamp have `now_unix_ns`.
     pub(crate) fn with_events<T>(
         &self,

@@ -223,7 +223,7 @@ impl Table {
         let first = pages.first_applied;
         let last = pages.last_applied;
         let mut log =
-            self.cluster().subscribe_to_keys(StartAt::Offset(first.next().0), &self.name, prefix)?;
+            self.cluster().subscribe_to_changes(StartAt::Offset(first.next().0), &self.name, prefix)?;
         log.end_before(last.next().0);
         let mut changes = BTreeMap::new();
         while !log.has_ended() {

@@ -15,6 +15,7 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
+use super::keys::{KEYS_NAME, KeyFilters};
 use super::layout::BLOCK_BYTES;
 use super::reader::{LogReader, ReadError};
 use super::topic_counter::CountedPart;
@@ -41,6 +42,8 @@ pub struct ListLimits {
     pub step_bytes: u64,
     /// The pause after a step.
     pub pause_ns: u64,
+    /// Bytes of the log in one part of a key filter. The filters use the steps and pauses of the lists.
+    pub key_part_bytes: u64,
 }
 
 impl Default for ListLimits {
@@ -50,6 +53,7 @@ impl Default for ListLimits {
             deleted_bytes: 64 << 20,
             step_bytes: 256 << 10,
             pause_ns: 5 * NS_PER_MS / 2,
+            key_part_bytes: 1 << 20,
         }
     }
 }
@@ -213,6 +217,14 @@ impl<D: Disk> TopicLists<D> {
 
     pub const fn limits(&self) -> ListLimits {
         self.limits
+    }
+
+    /// The key filters of the same log.
+    pub fn open_key_filters(&self) -> KeyFilters<D>
+    where
+        D: Clone,
+    {
+        KeyFilters::new(self.disk.clone(), self.dir.with_file_name(KEYS_NAME))
     }
 
     pub const fn has_work(&self) -> bool {

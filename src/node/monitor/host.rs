@@ -1,4 +1,4 @@
-//! Measures what no agent reports: free space, how fast the disk has been lately, and whether the data directory is there.
+//! Measures what no agent reports: free space, the size of the files, how fast the disk has been lately, and whether the data directory is there.
 //!
 //! The supervisor samples these values once a second, and sets gauges. It also watches the batcher's thread, which can't report that it
 //! hangs. An idle thread is silent too, so it is woken before it counts as stuck.
@@ -11,10 +11,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::log::layout::IDENTITY_NAME;
+use crate::base::ids::GroupId;
+use crate::log::layout::{IDENTITY_NAME, group_dir};
 use crate::metrics::{Counter, Counters, names};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A large directory is measured less often, so that this takes at most a thousandth of the time.
+const DATA_INTERVAL: Duration = Duration::from_secs(5);
 /// After this many seconds without a sign of life, a thread hangs.
 const STUCK_SAMPLES: u32 = 15;
 /// "Lately" means in this many seconds.
@@ -38,6 +41,10 @@ pub struct HostGauges {
     registry: Counters,
     disk_free_bytes: Counter,
     disk_size_bytes: Counter,
+    /// The size of the segments, the archive, and all files beside them.
+    data_bytes: Counter,
+    /// When the files are measured next.
+    data_due: Instant,
     /// The mean time of recent flushes. It includes votes, because they are flushed also without a leader. 0: there was no flush.
     flush_mean_us: Counter,
     /// Client connections refused in the last seconds.
@@ -53,6 +60,15 @@ pub struct HostGauges {
     totals: VecDeque<Totals>,
 }
 
+/// A file that is deleted meanwhile doesn't count.
+fn sum_files(dir: &Path, depth: u32) -> u64 {
+    let measure = |path: PathBuf| match std::fs::metadata(&path) {
+        Ok(found) if found.is_dir() => depth.checked_sub(1).map_or(0, |depth| sum_files(&path, depth)),
+        found => found.map_or(0, |found| found.len()),
+    };
+    std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| measure(entry.path())).sum()
+}
+
 impl HostGauges {
     /// `repaired` entries were damaged, and replaced since the process started.
     pub fn new(counters: &Counters, data_dir: &Path, repaired: u64) -> Self {
@@ -62,6 +78,8 @@ impl HostGauges {
             registry: counters.clone(),
             disk_free_bytes: counters.register(names::DISK_FREE_BYTES),
             disk_size_bytes: counters.register(names::DISK_SIZE_BYTES),
+            data_bytes: counters.register("data_bytes"),
+            data_due: Instant::now(),
             flush_mean_us: counters.register(names::FLUSH_MEAN_US),
             refused_lately: counters.register(names::REFUSED_LATELY),
             sampled: None,
@@ -88,6 +106,11 @@ impl HostGauges {
         if let Ok(disk) = rustix::fs::statvfs(&self.data_dir) {
             self.disk_free_bytes.set(disk.f_bavail * disk.f_frsize);
             self.disk_size_bytes.set(disk.f_blocks * disk.f_frsize);
+        }
+        let started = Instant::now();
+        if started >= self.data_due {
+            self.data_bytes.set(sum_files(&group_dir(&self.data_dir, GroupId(0)), 1));
+            self.data_due = started + DATA_INTERVAL.max(started.elapsed() * 1000);
         }
         let identity = std::fs::symlink_metadata(self.data_dir.join(IDENTITY_NAME));
         self.has_lost_directory = identity.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);

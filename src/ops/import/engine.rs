@@ -253,8 +253,9 @@ impl Engine<'_> {
                 return Ok(Pause::End(InputEnd::TooLong { line: number }));
             }
 
-            let attributes = parsed.attributes();
+            let mut attributes = parsed.attributes();
             let fields = &self.job.fields;
+            fields.trace.iter().for_each(|trace| trace.add_to(&mut attributes));
             let event = parsed.to_event(&attributes);
             let timing = parsed.timing(fields);
             let sent = self.publisher.try_send_timed(event, timing);

@@ -18,7 +18,7 @@ use crate::base::text::shown;
 use crate::client::{Cluster, Due, DueTime, Event, Timing};
 use crate::entry::{
     CORRECTION_ATTRIBUTE, DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, INPUT_ATTRIBUTE, KEY_ATTRIBUTE,
-    POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, check_key, is_time_attribute, target_topic,
+    POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, Trace, check_key, is_time_attribute, target_topic,
 };
 
 /// The longest key of an event that is no row. Half of the space remains for other attributes.
@@ -45,6 +45,8 @@ pub struct Fields {
     pub skips_bad_keys: bool,
     /// When each row expires, or when each other event is due.
     pub due: Option<Due>,
+    /// The trace of each event that has none of its own.
+    pub trace: Option<Trace>,
 }
 
 impl Fields {

@@ -7,7 +7,7 @@
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
-use crate::base::limits::{KEY_BYTES_MAX, PRODUCER_NAME_BYTES_MAX};
+use crate::base::limits::{ATTRIBUTES_BYTES_MAX, KEY_BYTES_MAX, PRODUCER_NAME_BYTES_MAX};
 use crate::entry::{EntryError, EntryView, Passing, Span, check_event, validate_name};
 
 use super::super::frame::{
@@ -157,7 +157,7 @@ wire_choice!(SubscribeMode<'a> {
     1 => Complete,
     2 => Stored { passing },
     3 => Keys { prefix: bytes(KEY_BYTES_MAX) },
-    4 => Selected { passing, name: name(TEXT_BYTES_MAX), values: bytes(KEY_BYTES_MAX), is_excluding },
+    4 => Selected { passing, name: name(TEXT_BYTES_MAX), values: bytes(ATTRIBUTES_BYTES_MAX), is_excluding },
 });
 
 wire_struct!(Subscribe<'a> { subscription, from, credit_bytes, filter: name(FILTER_BYTES_MAX), mode });

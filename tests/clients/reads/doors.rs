@@ -50,6 +50,7 @@ pub struct Read<'a> {
     pub door: Door,
     pub consumer: Option<&'a str>,
     pub filter: &'a [&'static str],
+    pub key: Option<&'static str>,
     /// Only for Kafka.
     pub partition: u64,
     pub start: Start,
@@ -139,7 +140,9 @@ impl Library {
             End::Offset(offset) => offset.to_string(),
             End::Time(time_ns) => format!("@{time_ns}"),
         };
-        let fields = [&[read.consumer.unwrap_or_default(), &start, &end], read.filter].concat();
+        let fields =
+            [&[read.consumer.unwrap_or_default(), read.key.unwrap_or_default(), &start, &end], read.filter]
+                .concat();
         let opened = to_result(self.driver.call("reader", fields));
         let mut outcome = Outcome::default();
         let result = opened.and_then(|_| self.take_events(read, &mut outcome.events));
@@ -338,6 +341,7 @@ impl<'a> Doors<'a> {
     fn read_with_command(&self, read: &Read<'_>) -> Outcome {
         let mut words = vec![format!("subscribe --from {}", start_text(read.start))];
         words.extend(read.consumer.map(|name| format!("--consumer {name}")));
+        words.extend(read.key.map(|key| format!("--key {key}")));
         words.extend(read.filter.iter().map(|part| format!("--topic {part}")));
         words.push(match read.end {
             End::OfLog => "--until-end".to_owned(),
@@ -349,6 +353,7 @@ impl<'a> Doors<'a> {
 
     fn read_with_http(&self, read: &Read<'_>) -> Outcome {
         let mut query = vec![format!("from={}", start_text(read.start))];
+        query.extend(read.key.map(|key| format!("key={key}")));
         query.extend(read.filter.iter().map(|part| format!("topic={part}")));
         query.extend(match read.end {
             End::OfLog => None,

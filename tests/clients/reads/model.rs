@@ -220,6 +220,8 @@ enum Passing {
 pub struct Reader {
     pub filter: Vec<&'static str>,
     pub partition: Option<u64>,
+    /// The keys of missing events are unknown, so each missing event of its topics still stops the reader.
+    pub key: Option<&'static str>,
     /// It has read or skipped all events before this offset.
     pub next: u64,
     passing: Passing,
@@ -234,6 +236,7 @@ impl Reader {
         Self {
             filter,
             partition: None,
+            key: None,
             next: 1,
             passing: Passing::Nothing,
             may_be_refused: false,
@@ -409,7 +412,8 @@ impl Model {
             if is_examined && self.may_stop(reader, event.offset) {
                 expected.may_fail_after.insert(expected.offsets.len());
             }
-            if !reader.wants(event) {
+            let has_other_key = reader.key.is_some_and(|key| event.key.as_deref() != Some(key));
+            if !reader.wants(event) || (has_other_key && event.is_stored()) {
                 continue;
             }
             match (event.offset < end_offset, event.is_stored()) {

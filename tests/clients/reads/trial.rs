@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use tercet::Cluster;
 
-use super::choices::{Choices, PARTITIONS};
+use super::choices::{Choices, KEYS, PARTITIONS};
 use super::doors::{Door, Doors, Failure, Outcome, Read, Warnings};
 use super::history::StoppedConsumer;
 use super::model::{End, Fate, Model, Need, Reader, Start, Target};
@@ -82,7 +82,7 @@ impl Trial<'_> {
         };
         let reader = Reader::new(filter);
         let start = self.pick_start(door, &reader);
-        let reader = if is_kafka {
+        let mut reader = if is_kafka {
             self.model.start_in_kafka(&reader, start)
         } else {
             self.model.start(&reader, start)
@@ -92,8 +92,12 @@ impl Trial<'_> {
             2 if !is_kafka => End::Time(self.pick_time(door, &reader)),
             _ => End::OfLog,
         };
-        let _ = self
-            .read(&Read { door, partition: 0, consumer: None, filter: &reader.filter, start, end }, &reader);
+        // Two of these are only the beginning of a key, and longer than a key.
+        let key = (!is_kafka && self.choices.is_one_in(2))
+            .then(|| self.choices.pick(&[KEYS, KEYS, &["ad", "adam"]].concat()));
+        reader.key = key;
+        let read = Read { door, key, partition: 0, consumer: None, filter: &reader.filter, start, end };
+        let _ = self.read(&read, &reader);
     }
 
     pub fn try_partition(&mut self) {
@@ -104,7 +108,15 @@ impl Trial<'_> {
         reader.partition = Some(partition);
         let start = self.pick_start(door, &reader);
         let reader = self.model.start_in_kafka(&reader, start);
-        let read = Read { door, partition, consumer: None, filter: &reader.filter, start, end: End::OfLog };
+        let read = Read {
+            door,
+            key: None,
+            partition,
+            consumer: None,
+            filter: &reader.filter,
+            start,
+            end: End::OfLog,
+        };
         let _ = self.read(&read, &reader);
     }
 
@@ -114,7 +126,8 @@ impl Trial<'_> {
         let start = Start::Offset(self.choices.between(jump.start + 1..jump.end));
         let filter =
             vec![self.choices.filter_part(&self.model, |part| door != Door::Kafka || !part.contains('*'))];
-        let read = Read { door, partition: 0, consumer: None, filter: &filter, start, end: End::OfLog };
+        let read =
+            Read { door, key: None, partition: 0, consumer: None, filter: &filter, start, end: End::OfLog };
         if door == Door::Kafka {
             let _ = self.read(&read, &self.model.start_in_kafka(&Reader::new(filter.clone()), start));
             return;
@@ -235,6 +248,7 @@ impl Trial<'_> {
         let last = if may_pause { self.choices.pick(&offsets) } else { last };
         let read = Read {
             door,
+            key: None,
             partition: 0,
             consumer: Some(name),
             filter: &reader.filter,

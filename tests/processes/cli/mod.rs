@@ -28,6 +28,7 @@ mod ids;
 mod input;
 mod jumps;
 mod kafka;
+mod key_reads;
 mod late_writes;
 mod lock;
 mod monitoring;

@@ -2,12 +2,14 @@
 
 mod browser;
 mod calls;
+mod finding;
 mod keys;
 mod limits;
 mod nginx;
 mod protocol;
 mod selections;
 mod tables;
+mod traces;
 mod transactions;
 mod warnings;
 mod webdriver;

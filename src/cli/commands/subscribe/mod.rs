@@ -7,9 +7,11 @@
 //! After a failed write, the position doesn't pass the unread events, so the next run repeats them.
 
 mod confirm;
+mod progress;
 mod source;
 mod start;
 
+use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
@@ -17,9 +19,11 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::Args;
 
 use self::confirm::Confirmations;
+use self::progress::SearchProgress;
 use self::source::Source;
 use self::start::wait_for_start;
 use crate::cli::args::connect::{self, TlsOptions};
+use crate::cli::args::{parse_attribute, parse_base64};
 use crate::cli::events::place::parse_end_time;
 use crate::cli::events::print::Printer;
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE};
@@ -29,6 +33,7 @@ use crate::cli::terminal::output::{
     wait_until_stdout_is_taken, was_stdout_closed,
 };
 use crate::client::{End, explain_start_beyond_end};
+use crate::entry::KEY_ATTRIBUTE;
 use crate::{Cluster, ErrorKind, ReadFrom};
 
 #[derive(Args)]
@@ -81,6 +86,15 @@ pub struct SubscribeOptions {
     /// Topic, or a prefix that ends in *. Repeat it for up to 32 [default: the topics of --consumer, or *]
     #[arg(long)]
     pub topic: Vec<String>,
+    /// Only events with exactly this key. Not with --consumer, whose position would skip the other events
+    #[arg(long, allow_hyphen_values = true, conflicts_with = "consumer")]
+    pub key: Option<OsString>,
+    /// The same for a key in Base64
+    #[arg(long, value_name = "KEY", value_parser = parse_base64, conflicts_with_all = ["consumer", "key"])]
+    pub key_base64: Option<OsString>,
+    /// Only events with this attribute. Can be repeated. For `traceparent`, the trace id is enough, and finds all spans
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_attribute, conflicts_with = "consumer")]
+    pub attribute: Vec<(String, Vec<u8>)>,
     /// Stop after this many events
     #[arg(long)]
     pub count: Option<u64>,
@@ -96,6 +110,15 @@ pub struct SubscribeOptions {
     /// Print one JSON object per line
     #[arg(long)]
     pub json: bool,
+}
+
+impl SubscribeOptions {
+    /// The attributes that each event must have.
+    fn list_attributes(&self) -> Vec<(&str, &[u8])> {
+        let key =
+            self.key.as_ref().or(self.key_base64.as_ref()).map(|key| (KEY_ATTRIBUTE, key.as_encoded_bytes()));
+        key.into_iter().chain(self.attribute.iter().map(|(name, value)| (&**name, &**value))).collect()
+    }
 }
 
 /// The longest time without a connection, or without progress towards `--until-end`.
@@ -157,6 +180,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
         last_progress: Instant::now(),
         has_explained_wait: false,
         next_offset: 0,
+        progress: SearchProgress::new(!options.list_attributes().is_empty()),
     };
     let outcome = match output.run(&cluster, &mut source, &interrupt) {
         // Missing events are no error if they are after the requested end.
@@ -168,6 +192,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
         outcome => outcome,
     };
 
+    output.progress.clear();
     if options.confirm {
         // Exactly the confirmed events are done, also after an error or a signal.
         source.finish_before(output.next_offset);
@@ -241,6 +266,7 @@ struct Output {
     has_explained_wait: bool,
     /// Every event before this offset was printed, and confirmed if necessary, or doesn't match.
     next_offset: u64,
+    progress: SearchProgress,
 }
 
 impl Output {
@@ -274,6 +300,7 @@ impl Output {
                 if wait_until_stdout_closes(Some(Duration::ZERO)) {
                     return Ok(());
                 }
+                self.progress.show(position, self.end.committed_last().or(source.last_offset()));
                 // `committed_last` is set if the last offset to read is known to be committed. The wait also ends when `ask_leader` is due.
                 let wait = if self.end.committed_last().is_some() { END_WAIT } else { WAIT };
                 self.print_next(source, self.end.until_question().map_or(wait, |pause| pause.min(wait)))?;
@@ -361,6 +388,7 @@ impl Output {
                 }
                 confirmations.expect(event.offset)?;
             }
+            self.progress.clear();
             if let Err(error) = self.printer.print(&mut self.out, &event) {
                 self.failure = Some(error);
                 return Ok(true);
@@ -398,6 +426,7 @@ mod tests {
             last_progress: Instant::now(),
             has_explained_wait: false,
             next_offset: 0,
+            progress: super::SearchProgress::new(false),
         };
         output.last_progress -= 2 * NOTE_AFTER;
         output.check_progress(9, 5).unwrap();

@@ -42,13 +42,18 @@ impl Source {
         };
         let log_end = if options.until_end { LogEnd::OfNamedNode } else { LogEnd::Follow };
         let until = Until { offset: options.until_offset, time: options.until_time, log_end };
-        let read = Read { filters: &filters, from, until };
+        let attributes = &options.list_attributes();
+        let read = Read { filters: &filters, attributes, from, until };
         let Some(name) = &options.consumer else {
             let Reading { mut subscriber, warnings, .. } = cluster.open_read(&read)?;
             print_warnings(&warnings);
             // The read gets every event from this offset on. Above 1, earlier events may be missing.
             let first_complete = subscriber.position().offset.max(subscriber.passing().before.0);
-            if options.json && from == ReadFrom::At(StartAt::Earliest) && first_complete > 1 {
+            if options.json
+                && attributes.is_empty()
+                && from == ReadFrom::At(StartAt::Earliest)
+                && first_complete > 1
+            {
                 warn_of_deleted_rows(cluster, &filters);
             }
             // The subscriber no longer stops by itself. The caller checks the end, in the same way as for a consumer.

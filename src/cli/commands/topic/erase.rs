@@ -1,7 +1,7 @@
 //! `tercet topic erase` shows what an erasure removes, erases it, or reports whether its bytes are gone. `ops::erase` does the work.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
 use serde_json::json;
@@ -12,6 +12,7 @@ use crate::base::ids::Offset;
 use crate::base::text::shown;
 use crate::base::units::{counted, days_text, size_text, utc_text};
 use crate::cli::args::connect::ClusterOptions;
+use crate::cli::args::parse_base64;
 use crate::cli::health::counter;
 use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::cli::terminal::output;
@@ -51,10 +52,6 @@ pub struct EraseOptions {
     yes: bool,
     #[command(flatten)]
     pub cluster: ClusterOptions,
-}
-
-fn parse_base64(text: &str) -> Result<OsString, String> {
-    data_encoding::BASE64.decode(text.as_bytes()).map(OsString::from_vec).map_err(|error| error.to_string())
 }
 
 pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {

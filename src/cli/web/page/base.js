@@ -49,17 +49,41 @@ const bytes = size => {
   return `${short(size / 1024 ** power)} ${["bytes", "KiB", "MiB", "GiB", "TiB"][power]}`;
 };
 
+// Bytes
+
+const toBytes = base64 => Uint8Array.from(atob(base64), char => char.charCodeAt(0));
+const escapeCharacter = char => "\\x" + char.charCodeAt(0).toString(16).padStart(2, "0");
+// Browsers don't show control characters. Without `text`, the bytes are not UTF-8, so only ASCII stays.
+const toText = (text, base64) => text?.replace(/[\0-\x08\x0b-\x1f\x7f]/g, char => char === "\r" ? char : escapeCharacter(char)) ??
+  atob(base64).replace(/[^\t\n -~]/g, escapeCharacter);
+const toLine = (text, base64) => toText(text, base64).replace(/[\t\n\r]/g, escapeCharacter);
+// A key is shown so that `parseKey` gives the same bytes again.
+const showKey = (text, base64) => (text ?? atob(base64))
+  .replace(text === undefined ? /[^ -~]|\\(?=x[\da-f]{2})/g : /[\0-\x1f\x7f]|\\(?=x[\da-f]{2})/g, escapeCharacter);
+const parseKey = shown => Uint8Array.from(shown.split(/\\x([\da-f]{2})/)
+  .flatMap((part, at) => at % 2 ? parseInt(part, 16) : [...new TextEncoder().encode(part)]));
+
+// The address
+
+// It has all that a view shows, so that it can be shared, and 'back' returns to a search.
+const readAddress = () => Object.fromEntries(new URLSearchParams(location.hash.split("?")[1]));
+const toAddress = (name, values) => `#${name}?` + new URLSearchParams(Object.entries(values).filter(([, value]) => value));
+const changeAddress = changes => toAddress(view, { ...readAddress(), ...changes });
+// For each keystroke of a search, which needs no entry in the history.
+const replaceAddress = changes => history.replaceState(null, "", changeAddress(changes));
+
 // Requests
 
 // Without the password that the address of the page can contain: browsers refuse requests with one.
 const BASE = location.origin + location.pathname;
 
-// A value can be bytes, because keys needn't be text.
+// A value can be a list, or bytes, because keys needn't be text.
 const toUrl = (path, parameters) => {
   const encode = ([name, value]) => value instanceof Uint8Array
-    ? `${name}=${Array.from(value, byte => "%" + byte.toString(16).padStart(2, "0")).join("")}`
+    ? `${name}=${Array.from(value, byte => String.fromCharCode(byte)).join("").replace(/\W/g, char => "%" + escapeCharacter(char).slice(2))}`
     : new URLSearchParams({ [name]: value });
-  return new URL(`v1/${path}?${Object.entries(parameters).filter(([, value]) => value).map(encode).join("&")}`, BASE);
+  const pairs = Object.entries(parameters).flatMap(([name, values]) => [values].flat().map(value => [name, value]));
+  return new URL(`v1/${path}?${pairs.filter(([, value]) => value).map(encode).join("&")}`, BASE);
 };
 
 const ask = async (path, parameters = {}, options = {}) => {
@@ -110,6 +134,7 @@ const showTable = (table, columns, rows) => {
   show(table, line("th", columns.map(([title]) => title)), ...(rows.length ? rows.map(row => line("td", row)) : [none]));
 };
 const mark = (style, ...content) => make("span", { class: style }, ...content);
-const link = (query, text) => make("a", { href: "#events?" + new URLSearchParams(query) }, text);
-const offsetLink = offset => link({ at: offset, event: offset }, count(offset));
+const link = (query, text) => make("a", { href: toAddress("events", query) }, text);
+// Without their topic, the rows of timers are not listed.
+const offsetLink = (offset, topic) => link({ topic, at: offset, event: offset }, count(offset));
 const named = name => make("span", { title: name }, name);

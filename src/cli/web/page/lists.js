@@ -58,7 +58,7 @@ const LAYOUTS = {
 };
 const lists = { consumers: [], producers: [], tables: [] };
 const showList = name => {
-  const [search, table, note] = $(name).children, wanted = search.value.toLowerCase();
+  const [search, table, note] = $(name).children, wanted = search.value.trim().toLowerCase();
   const found = lists[name].filter(item => item.name.toLowerCase().includes(wanted));
   const [columns, row] = LAYOUTS[name];
   showTable(table, columns, found.slice(0, ROWS_MAX).map(row));
@@ -78,7 +78,6 @@ const showProducers = producers => {
   lists.producers = producers.sort(order);
   showList("producers");
 };
-for (const name in lists) $(name).firstElementChild.oninput = () => showList(name);
 
 // As on the nodes, a short prefix selects no timers.
 const selects = (pattern, topic) => {
@@ -103,6 +102,7 @@ const readOldestEvent = async (pattern, signal) => {
 
 const showKept = async signal => {
   const archive = await json("archive", {}, signal);
+  if (!health.status) showStatus(await json("status", {}, signal));
   showArchive(archive);
   for (const { pattern } of archive.rules) {
     if (Date.now() - oldestEvents.get(pattern)?.readAt < OLDEST_FOR_MS) continue;
@@ -117,18 +117,28 @@ const RULE_COLUMNS = [
   ["Pattern", "wide"], ["Kept for", "n"], ["Oldest event (UTC)", "n"], ["First offset", "n rare"], ["Archived events", "n rare"],
   ["Size", "n"],
 ];
-const ARCHIVE_COLUMNS = [["Archive of", "wide"], ["Files", "n"], ["On disk", "n"], ["Missing offsets", "n"]];
+const ARCHIVE_COLUMNS = [["Node", "wide"], ["All files", "n"], ["Archive", "n"], ["Its files", "n rare"], ["Missing offsets", "n"]];
+// A limit that is not set has the value -1.
+const describeRetention = ({ retention_age_ns: age, retention_bytes: size }) => {
+  const limits = [age > 0 && `for ${duration(age / 1e6)}`, size > 0 && `up to ${bytes(size)}`].filter(Boolean);
+  return `The log keeps ${limits.length ? "events " + limits.join(", and ") : "all events, so no rule has an effect"}.`;
+};
 const showArchive = ({ rules, nodes, lost, log_start: logStart, warning }) => {
-  const [ruleTable, nodeTable, note] = $("kept").children;
-  const known = (value, format) => value === null ? mark("dim", "unknown") : format(value);
+  const [retention, ruleTable, nodeTable, note] = $("kept").children;
+  const known = (value, format) => value == null ? mark("dim", "unknown") : format(value);
+  const countersOf = id => health.status?.nodes.find(node => node.node_id === id)?.counters;
+  const leader = health.status && findLeader(health.status);
+  show(retention, leader ? describeRetention(leader.counters) : "");
   showTable(ruleTable, RULE_COLUMNS, rules.map(rule => [
     rule.pattern.startsWith("*.") ? named(rule.pattern) : link({ topic: rule.pattern }, rule.pattern),
     rule.age_ms === null ? "ever" : duration(rule.age_ms), oldestEvents.get(rule.pattern)?.text ?? "…",
-    count(rule.first_offset), known(rule.events, count), known(rule.bytes, bytes),
+    count(rule.first_offset), known(rule.events, count), rule.events === 0 ? mark("dim", "nothing archived") : known(rule.bytes, bytes),
   ]));
-  showTable(nodeTable, ARCHIVE_COLUMNS, (rules.length ? nodes : []).map(node => [
-    `node ${node.node_id}`, known(node.files, count), known(node.bytes, bytes),
-    known(node.missing_offsets, missing => missing ? mark("error", count(missing)) : "0"),
+  const ifKept = cell => rules.length ? cell : "";
+  showTable(nodeTable, ARCHIVE_COLUMNS, nodes.map(node => [
+    `node ${node.node_id}`, known(countersOf(node.node_id)?.data_bytes, bytes),
+    ifKept(known(node.bytes, bytes)), ifKept(known(node.files, count)),
+    ifKept(known(node.missing_offsets, missing => missing ? mark("error", count(missing)) : "0")),
   ]));
   const losses = lost.map(span => mark("error", ` Given up: the offsets ${count(span.first_offset)} to ${count(span.last_offset)}.`));
   const advice = "No topic is kept longer than the log. To keep one, run tercet topic keep.";
@@ -151,8 +161,8 @@ const showTopics = async ({ topics, has_more: hasMore, warning }, signal) => {
   if (signal.aborted) return;
   const [, table, note] = $("topics").children;
   showTable(table, TOPIC_COLUMNS, topics.map(topic => [
-    link({ topic: topic.name }, topic.name), describeKeeping(archive, topic.name), count(topic.events), offsetLink(topic.first_offset),
-    offsetLink(topic.last_offset), duration(topic.idle_ms),
+    link({ topic: topic.name }, topic.name), describeKeeping(archive, topic.name), count(topic.events),
+    offsetLink(topic.first_offset, topic.name), offsetLink(topic.last_offset, topic.name), duration(topic.idle_ms),
   ]));
   const all = `${count(topics.length)} topic${topics.length === 1 ? "" : "s"}`;
   show(note, mark("dim", hasMore ? `the first ${ROWS_MAX} are shown` : all), warningNote(warning));
@@ -170,11 +180,12 @@ const addPoint = (points, behind) =>
 
 const addLags = consumers => {
   const now = Date.now();
-  lags = new Map(consumers.map(({ name, position, idle_ms: idle, events_behind: behind }) => {
+  lags = new Map(consumers.map(({ name, position, idle_ms: idle, events_behind: behind, time_waiting_ms: waiting }) => {
     const old = lags.get(name), since = old && old.position === position ? old.since : now - idle;
     // The list can be some seconds old, so the view of a consumer adds its own values.
     const isOpen = old && view === "consumer" && name === openedName();
-    return [name, { position, since, points: isOpen ? old.points : addPoint(old?.points ?? [], behind) }];
+    const isCatchingUp = waiting === old?.waiting ? old.isCatchingUp : waiting < old?.waiting;
+    return [name, { position, since, waiting, isCatchingUp, points: isOpen ? old.points : addPoint(old?.points ?? [], behind) }];
   }));
 };
 
@@ -233,7 +244,7 @@ const addConsumers = async (consumers, signal) => {
 
 // One consumer
 
-const openedName = () => new URLSearchParams(location.hash.split("?")[1]).get("name") ?? "";
+const openedName = () => readAddress().name ?? "";
 
 // Such as 0-7, 12.
 const ranges = numbers => numbers.map((number, at) => {
@@ -249,14 +260,24 @@ const workerRow = (worker, isShared) => [
   worker.partitions.length === 0 ? "none (stands by)" : isShared ? ranges(worker.partitions) : "all",
 ];
 
-const describeFailure = async ({ position, attempts, is_shared: isShared, time_waiting_ms: waiting }, signal) => {
+// The position can be at an event of another topic, or at an output of the consumer itself.
+const findNextEvent = async ({ name, position, topics }, signal) => {
+  const { events } = await readEvents({ topic: topics, from: position, first: PAGE, body_max: PREVIEW }, signal);
+  return events.findLast(event => event.producer !== name);
+};
+
+const describeFailure = async (consumer, signal) => {
+  const { name, position, attempts, topics, is_shared: isShared, time_waiting_ms: waiting } = consumer;
   if ((attempts < 2 && !(waiting > STUCK_MS)) || position === null) return [];
-  const found = await readEvents({ from: position, count: 1, body_max: PREVIEW }, signal).catch(() => null);
-  const event = found?.events[0], preview = event ? [` · ${event.topic} · body `, mark("mono", event.body ?? "no text")] : [];
-  if (attempts < 2) return [["Stays at", [offsetLink(position), ...preview]]];
-  // Another partition than the last one can have the most attempts.
-  if (isShared) return [["Fails", mark("late", `attempt ${attempts}`)], ["Stays at", [offsetLink(position), ...preview]]];
-  return [["Fails at", [offsetLink(position), mark("late", ` attempt ${attempts}`), ...preview]]];
+  if (attempts < 2 && consumer.idle_ms < STUCK_MS && !standsStill(consumer)) {
+    return [["State", lags.get(name)?.isCatchingUp ? "runs, and is catching up" : "runs, but is slower than its input"]];
+  }
+  const attempt = attempts < 2 ? "" : mark("late", ` attempt ${attempts}`);
+  // Each partition has its own position, so the workers show the events of a shared consumer.
+  const event = !isShared && topics && await findNextEvent(consumer, signal).catch(() => null);
+  if (!event) return [["Fails", attempt]];
+  const preview = [` · ${event.topic} · body `, mark("mono", toLine(event.body, event.body_base64))];
+  return [[attempts < 2 ? "Stays at" : "Fails at", [offsetLink(event.offset, event.topic), attempt, ...preview]]];
 };
 
 const showConsumer = async signal => {
@@ -264,6 +285,7 @@ const showConsumer = async signal => {
   const { position, time_waiting_ms: waiting, is_shared: isShared } = consumer;
   const facts = [
     ...await describeFailure(consumer, signal),
+    ["Topics", consumer.topics && link({ topic: consumer.topics.join(" ") }, consumer.topics.join(", "))],
     ["Position", position === null ? "none" : count(position)],
     ["Waiting", waiting === null ? "unknown" : waiting ? duration(waiting) : "none"],
     ["Idle", duration(consumer.idle_ms)],

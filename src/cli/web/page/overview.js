@@ -87,7 +87,7 @@ const describeClients = ({ clients = 0, clients_shared_memory: shared }) =>
 
 const showNodes = ({ nodes, problems, standbys }, leader) => {
   const columns = [
-    ["Node"], ["Server", "server rare"], ["Role"], ["Behind", "n"], ["Flush", "n"], ["Log", "n rare"], ["Disk free"],
+    ["Node"], ["Server", "server rare"], ["Role"], ["Behind", "n"], ["Flush", "n"], ["Files", "n rare"], ["Disk free"],
     ["Clients", "n rare"], ["Uptime", "n rare"],
   ];
   const row = node => {
@@ -101,7 +101,7 @@ const showNodes = ({ nodes, problems, standbys }, leader) => {
       String(node.node_id), named(node.server), mark(node === leader ? "leader" : "", node.role),
       standby ? describeLag(standby) : leader ? count(leader.counters[`peer_lag_entries.${node.node_id}`] ?? 0) : "–",
       counters.flush_mean_us ? latency(counters.flush_mean_us) : "–",
-      bytes(counters.log_writer_log_bytes ?? 0),
+      counters.data_bytes ? bytes(counters.data_bytes) : "–",
       mark(isFull ? "late" : "", make("progress", { value: free / size, "aria-hidden": true }), bytes(free)),
       describeClients(counters), duration(node.uptime_ms),
     ];
@@ -157,10 +157,10 @@ const showLately = changes => {
     return [change, `${nameOf(change.server)}: ${change.note}${times}${isSolved ? " (solved)" : ""}`, isSolved];
   });
   const order = ([one], [other]) => other.time_unix_ms - one.time_unix_ms;
-  const toLine = ([{ time_unix_ms: time }, text, isSolved]) =>
+  const toItem = ([{ time_unix_ms: time }, text, isSolved]) =>
     make("li", {}, make("button", { "data-at": time }, mark("dim", clock(time)), mark(isSolved ? "solved" : "", text)));
   const heading = problems.length ? [make("li", { class: "dim" }, "Problems")] : [];
-  show($("lately"), ...roles.reverse().filter(([, text]) => text).map(toLine), ...heading, ...problems.sort(order).map(toLine));
+  show($("lately"), ...roles.reverse().filter(([, text]) => text).map(toItem), ...heading, ...problems.sort(order).map(toItem));
 };
 
 const nameOf = server => findNode(server).id === "?" ? server : `node ${findNode(server).id}`;
@@ -168,8 +168,10 @@ const nameOf = server => findNode(server).id === "?" ? server : `node ${findNode
 const describeChange = change => {
   const { server, role, term } = change, { changes } = findNode(server);
   const name = nameOf(server), before = changes[changes.indexOf(change) - 1];
-  if (role === null) return `${name} is down`;
-  if (role === "leader") return `${name} leads in term ${term}`;
+  // The first record of a node is no change.
+  const early = before ? "" : ", since before `tercet web` began";
+  if (role === null) return before?.role === null ? null : `${name} is down${early}`;
+  if (role === "leader") return `${name} leads in term ${term}${early}`;
   return before?.role === null ? `${name} answers again` : null;
 };
 
@@ -249,7 +251,7 @@ const point = time => {
   }
   show($("names"), ...record.nodes.map(node => {
     const role = node.changes.findLast(isBefore)?.role ?? "down";
-    return make("span", {}, `node ${node.id}`,
+    return make("span", {}, nameOf(node.changes[0].server),
       make("small", { class: role }, { leader: "leads", follower: "follows" }[role] ?? role));
   }));
 };

@@ -2,23 +2,34 @@
 
 let view = "";
 const failIn = name => error => show($(name).lastElementChild, mark("error", error.message));
-// A list of the topics that begin with the text in its search field.
-const listByTopic = (name, interval, showAnswer) => {
-  const task = {
-    interval,
-    isShown: () => view === name,
-    run: async signal => {
-      const topic = $(name).firstElementChild.value.trim().replace(/\*$/, "") + "*";
-      await showAnswer(await json(name, { topic, count: ROWS_MAX }, signal), signal);
-    },
-    fail: failIn(name),
-  };
-  $(name).firstElementChild.oninput = () => {
-    clearTimeout(task.timer);
-    task.timer = setTimeout(poll, 200, task);
-  };
-  return task;
+const searchedTopics = () => (readAddress().search ?? "").trim().replace(/\*$/, "") + "*";
+// The views whose requests depend on their address.
+const addressed = [
+  {
+    interval: 5000,
+    isShown: () => view === "topics",
+    run: async signal => showTopics(await json("topics", { topic: searchedTopics(), count: ROWS_MAX }, signal), signal),
+    fail: failIn("topics"),
+  },
+  { interval: 1000, isShown: () => view === "timers", run: showTimers, fail: failIn("timers") },
+  {
+    interval: 2000,
+    isShown: () => view === "table",
+    run: showRows,
+    fail: error => showPages($("row-pages"), "rows", null, null, mark("error", error.message)),
+  },
+];
+const showSearched = () => {
+  addressed.forEach(poll);
+  if (lists[view]?.length) showList(view);
 };
+for (const input of document.querySelectorAll("input[type=search]")) {
+  input.oninput = () => {
+    replaceAddress({ [input.name || "search"]: input.value, pages: "", row: "" });
+    clearTimeout(showSearched.timer);
+    showSearched.timer = setTimeout(showSearched, 200);
+  };
+}
 const consumerView = {
   interval: 2000,
   isShown: () => view === "consumer",
@@ -29,14 +40,12 @@ const consumerView = {
   },
 };
 const tasks = [
-  listByTopic("topics", 5000, showTopics),
   {
     interval: 5000,
     isShown: () => view === "kept",
     run: showKept,
     fail: failIn("kept"),
   },
-  listByTopic("timers", 1000, showTimers),
   {
     interval: 2000,
     isInTitle: true,
@@ -104,22 +113,25 @@ const tasks = [
 ];
 
 const showView = () => {
-  const [name, query] = location.hash.slice(1).split("?"), before = view;
+  const [name] = location.hash.slice(1).split("?"), before = view;
   view = ["events", "topics", "kept", "tables", "table", "timers", "consumers", "consumer", "producers"].includes(name) ? name : "overview";
   for (const main of document.querySelectorAll("main")) main.hidden = main.id !== view;
   for (const entry of document.querySelectorAll("nav a")) {
     if (entry.hash === "#" + view.replace(/^(consumer|table)$/, "$1s")) entry.setAttribute("aria-current", "page");
     else entry.removeAttribute("aria-current");
   }
-  selection = view === "events" ? Object.fromEntries(new URLSearchParams(query)) : {};
+  selection = view === "events" ? readAddress() : {};
+  for (const input of $(view).querySelectorAll("input[type=search]")) input.value = readAddress()[input.name || "search"] ?? "";
   if (view !== before) tasks.forEach(poll);
   if (view === "events") showEvents();
+  else if (found.request) $("stop").click();
   $("consumer-parts").hidden = true;
   show($("consumer-name"), openedName());
   poll(consumerView);
-  openTable();
+  if (view === "table") openTable();
+  showSearched();
 };
 
 onhashchange = showView;
-document.onvisibilitychange = () => [...tasks, consumerView, tableView, search, reader].forEach(poll);
+document.onvisibilitychange = () => [...tasks, ...addressed, consumerView, live, reader].forEach(poll);
 showView();

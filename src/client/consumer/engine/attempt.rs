@@ -259,7 +259,9 @@ impl Engine {
         let number = self.held.number;
         let in_attempt = PlaceInAttempt { attempt: number, later_events: self.held.events.len() - 1 - place };
         let state = self.state.as_ref().map(|state| state.of_event(event, found.partition, in_attempt));
-        self.empty_outputs(found).of_attempt(number, self.takeover == Takeover::Begun, state)
+        self.empty_outputs(found)
+            .of_attempt(number, self.takeover == Takeover::Begun, state)
+            .with_trace_of(event)
     }
 
     /// The events of the batch that has just begun.

@@ -108,6 +108,32 @@ impl Browser {
         self.post(&format!("/element/{id}/click"), &json!({}));
     }
 
+    #[track_caller]
+    pub fn click_when_there(&self, element: &str, text: &str) {
+        self.wait_for_text(&[text]);
+        self.click(element, text);
+    }
+
+    /// Returns when the page has noticed its new width. A window can't be as narrow as a phone, so this emulates one.
+    #[track_caller]
+    pub fn resize(&self, width: u32) {
+        let size = json!({ "width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false });
+        self.post(
+            "/goog/cdp/execute",
+            &json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size }),
+        );
+        self.run("return new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))");
+    }
+
+    /// Does nothing without the variable `TEST_SCREENSHOTS`, which names a directory.
+    #[track_caller]
+    pub fn save_screenshot(&self, name: &str) {
+        let Ok(dir) = std::env::var("TEST_SCREENSHOTS") else { return };
+        let image = self.post("/goog/cdp/execute", &json!({ "cmd": "Page.captureScreenshot", "params": {} }));
+        let bytes = data_encoding::BASE64.decode(image["data"].as_str().expect("an image").as_bytes());
+        std::fs::write(format!("{dir}/{name}.png"), bytes.expect("Base64")).expect("a writable directory");
+    }
+
     /// Answers a question of the page with 'OK', and returns its text.
     #[track_caller]
     pub fn accept_question(&self) -> String {

@@ -312,6 +312,9 @@ int tercet_subscriber_open(tercet_cluster *cluster, const char *start, const cha
 /* The same with 1 to 32 filters. Events keep the order of the log. */
 int tercet_subscriber_open_list(tercet_cluster *cluster, const char *start, const char *const *filters,
                                 size_t count, tercet_subscriber **subscriber);
+/* The same for the events with exactly this key. The node finds them without reading the whole log. */
+int tercet_subscriber_open_key(tercet_cluster *cluster, const char *start, const char *const *filters,
+                               size_t count, tercet_bytes key, tercet_subscriber **subscriber);
 /* Ends before the event with this offset. It can be in the future. `next` then returns 0 without waiting. */
 int tercet_subscriber_end_before(tercet_subscriber *subscriber, uint64_t offset);
 /* Ends before the first event that is written at this time or later. */

@@ -780,6 +780,14 @@ public:
                                               filters.size(), &subscriber));
     return tercet::subscriber(subscriber);
   }
+  /// The same for the events with exactly this key. The node finds them without reading the whole log.
+  tercet::subscriber subscribe_by_key(const start_at &start, const std::vector<std::string> &filters,
+                                      std::string_view key) const {
+    tercet_subscriber *subscriber = nullptr;
+    detail::check(tercet_subscriber_open_key(handle_.get(), start.c_str(), detail::texts(filters).data(),
+                                             filters.size(), detail::bytes(key), &subscriber));
+    return tercet::subscriber(subscriber);
+  }
 
   /// `start` is only for a new name. While another program uses the name, this one stands by.
   tercet::consumer consumer(const std::string &name, const start_at &start, const std::string &filter) const {

@@ -10,6 +10,7 @@ use client::StartAt;
 use crate::cluster::{Cluster, filter_list, free, open, put, text, timeout, to_ns};
 use crate::error::guard;
 use crate::handle::Handle;
+use crate::rows::data;
 use crate::types::{Attribute, Bytes, Out, StoredEvent, Text};
 
 pub type Subscriber = Handle<Reader>;
@@ -97,11 +98,28 @@ extern "C" fn tercet_subscriber_open_list(
     subscriber: Out<Option<Box<Subscriber>>>,
 ) -> c_int {
     open(subscriber, || {
-        let subscriber =
-            Cluster::get(cluster)?.subscribe_to(start_at(&start)?, &filter_list(&filters, count)?)?;
-        let waker = subscriber.waker();
-        Ok(Handle::new(waker, Reader { subscriber, shown: Shown::nothing(), position: CString::default() }))
+        Ok(to_handle(Cluster::get(cluster)?.subscribe_to(start_at(&start)?, &filter_list(&filters, count)?)?))
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_subscriber_open_key(
+    cluster: Option<&Cluster>,
+    start: Text,
+    filters: *const Text,
+    count: usize,
+    key: Bytes,
+    subscriber: Out<Option<Box<Subscriber>>>,
+) -> c_int {
+    open(subscriber, || {
+        let filters = filter_list(&filters, count)?;
+        Ok(to_handle(Cluster::get(cluster)?.subscribe_by_key(start_at(&start)?, &filters, data(&key)?)?))
+    })
+}
+
+fn to_handle(subscriber: client::Subscriber) -> Box<Subscriber> {
+    let waker = subscriber.waker();
+    Handle::new(waker, Reader { subscriber, shown: Shown::nothing(), position: CString::default() })
 }
 
 #[unsafe(no_mangle)]

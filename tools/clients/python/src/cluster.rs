@@ -185,12 +185,16 @@ impl Cluster {
     ///
     /// The iteration ends before `until`, which is an offset or a `datetime`. With `until_end`, it ends after
     /// the events that the log has at the time of this call.
-    #[pyo3(signature = (filter=Filters::all(), *, start=Start::EARLIEST, strict=false, until=None, until_end=false),
-        text_signature = "($self, filter='', *, start='earliest', strict=False, until=None, until_end=False)")]
+    ///
+    /// With `key`, it gets only the events with exactly this key. The node finds them without reading the whole log.
+    #[pyo3(signature = (filter=Filters::all(), *, key=None, start=Start::EARLIEST, strict=false, until=None, until_end=false),
+        text_signature = "($self, filter='', *, key=None, start='earliest', strict=False, until=None, until_end=False)")]
+    #[expect(clippy::too_many_arguments, reason = "most are keywords in Python")]
     fn subscribe(
         &self,
         py: Python<'_>,
         filter: Filters,
+        key: Option<Data<'_>>,
         start: Start,
         strict: bool,
         until: Option<Until>,
@@ -198,7 +202,8 @@ impl Cluster {
     ) -> PyResult<Subscriber> {
         let filters = &filter.list();
         let _ = strict;
-        let read = client::Read { filters, from: start.0, until: Until::join(until, until_end) };
+        let attributes = &Vec::from_iter(key.as_ref().map(|key| ("key", &*key.0)));
+        let read = client::Read { filters, attributes, from: start.0, until: Until::join(until, until_end) };
         let subscriber = call(py, || Ok(self.cluster.open_read(&read)?.into_subscriber()))?;
         Ok(Subscriber::new(subscriber, until_end || until.is_some()))
     }

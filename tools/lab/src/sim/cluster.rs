@@ -121,6 +121,7 @@ impl Cluster {
         let readers = || shape.ids().filter(|_| plan.has(Feature::Readers));
         let short_subscribers = readers().map(|id| {
             ShortSubscriber::new(id, net(SHORT_SUBSCRIBERS + id.0), prng(SHORT_SUBSCRIBERS + id.0))
+                .with_keys(plan.publishers.iter().any(|publisher| publisher.has_keys))
         });
         let pause_ns = [0, 10, 60, 200][prng(COMMIT_READERS).below(4) as usize] * NS_PER_MS;
         let commit_readers = readers().map(|id| {

@@ -195,6 +195,7 @@ impl Plan {
         };
         let publisher = PublisherPlan {
             window: 50,
+            has_keys: false,
             frame_events: 8,
             pause_ns: 5 * NS_PER_MS,
             twice_per_million: 0,
@@ -351,6 +352,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
             list_bytes: [180, 1 << 20][prng.below(2) as usize],
             deleted_bytes: prng.between(4 << 10, 256 << 10),
             step_bytes: prng.between(8 << 10, 256 << 10),
+            key_part_bytes: 2 << 10,
             ..ListLimits::default()
         },
         archive: ArchiveLimits::default(),
@@ -384,6 +386,7 @@ fn draw_publishers(prng: &mut Prng, shape: &Shape) -> Vec<PublisherPlan> {
             idle_ns: prng.between(1, 3) * shape.producers_window_ns.min(NS_PER_S),
             unused_names_per_million: [0, 0, 500_000][prng.below(3) as usize],
             is_anonymous: prng.chance(250_000),
+            has_keys: false,
             nodes: shape.nodes,
         })
         .collect()

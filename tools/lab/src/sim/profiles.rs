@@ -262,6 +262,15 @@ const STORAGE: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "keys",
+        about: "clients read by key, in the log and in the archive, while nodes crash and lose their filters",
+        features: &[Feature::Archive, Feature::Readers],
+        faults: &[fault::KILL, fault::POWER_LOSS_MID_WRITE, fault::ARCHIVE_FILE, fault::TRANSFER],
+        adjust: |plan| plan.publishers.iter_mut().for_each(|publisher| publisher.has_keys = true),
+        reaches: &["key_filter_skipped_parts", "archive_written"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "changing-rules",
         about: "one node without faults has time for many changes of the rules, and for readers that pause meanwhile",
         features: &[Feature::Archive],

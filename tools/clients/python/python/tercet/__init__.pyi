@@ -239,6 +239,7 @@ class Cluster:
         self,
         filter: _Filter = "",
         *,
+        key: _Data | None = None,
         start: _Start = "earliest",
         strict: bool = False,
         until: SupportsIndex | datetime | None = None,
@@ -252,6 +253,8 @@ class Cluster:
 
         The iteration ends before `until`, which is an offset or a `datetime`. With `until_end`, it ends after
         the events that the log has at the time of this call.
+
+        With `key`, it gets only the events with exactly this key. The node finds them without reading the whole log.
         """
     def consumer(
         self,

@@ -8,12 +8,13 @@ use super::archive::is_erased;
 use super::{End, Invariant};
 use crate::sim::workload::{SubscriptionStart, parse_filter};
 use tercet::base::ids::Offset;
-use tercet::entry::{ArchiveRules, EntryKind, Passing};
+use tercet::entry::{ArchiveRules, EntryKind, KEY_ATTRIBUTE, Passing};
 use tercet::protocol::client::SubscribeFrom;
 
 /// The events of one subscription.
 struct Subscription {
     filter: &'static str,
+    key: Option<&'static str>,
     start: Offset,
     passing: Passing,
     /// The node has reported that all matching events up to this offset were sent.
@@ -54,7 +55,7 @@ impl Invariant for Subscriptions {
     }
 
     fn check_subscription_start(&mut self, beginning: &SubscriptionStart) -> Result<(), String> {
-        let SubscriptionStart { subscription_id, from, filter, start, last_offset, received, passing } =
+        let SubscriptionStart { subscription_id, from, filter, key, start, last_offset, received, passing } =
             *beginning;
         let is_right = match from {
             SubscribeFrom::Latest => start == last_offset.next() && start > received,
@@ -68,7 +69,7 @@ impl Invariant for Subscriptions {
         }
         self.subscriptions.insert(
             subscription_id,
-            Subscription { filter, start, passing, through: start.prev(), got: Vec::new() },
+            Subscription { filter, key, start, passing, through: start.prev(), got: Vec::new() },
         );
         Ok(())
     }
@@ -95,9 +96,9 @@ impl Invariant for Subscriptions {
     }
 
     fn finish(&mut self, end: &End) -> Result<(), String> {
-        let mut wanted: BTreeMap<&'static str, Vec<(Offset, &str)>> = BTreeMap::new();
+        let mut wanted: BTreeMap<_, Vec<(Offset, &str)>> = BTreeMap::new();
         for subscription in self.subscriptions.values() {
-            wanted.entry(subscription.filter).or_default();
+            wanted.entry((subscription.filter, subscription.key)).or_default();
         }
         // Readers may get an erased event until each node knows the erasure.
         let configurations = end.log().iter().filter(|entry| entry.header().kind == EntryKind::Configuration);
@@ -112,7 +113,7 @@ impl Invariant for Subscriptions {
             erased.extend(events.iter().filter(|(at, it)| is_erased(&erasures, it, *at)).map(|(at, _)| at));
         }
         self.subscriptions.values_mut().for_each(|it| it.got.retain(|offset| !erased.contains(offset)));
-        for (text, offsets) in &mut wanted {
+        for ((text, key), offsets) in &mut wanted {
             let filter = parse_filter(text);
             for entry in end.log() {
                 let Ok(events) = entry.events() else { continue };
@@ -120,13 +121,16 @@ impl Invariant for Subscriptions {
                     events
                         .iter()
                         .filter(|(_, event)| filter.selects(event.topic))
+                        .filter(|(_, event)| {
+                            key.is_none_or(|key| event.attributes.get(KEY_ATTRIBUTE) == Some(key.as_bytes()))
+                        })
                         .map(|(offset, event)| (offset, event.topic)),
                 );
             }
             offsets.retain(|(offset, _)| !erased.contains(offset));
         }
         for (number, subscription) in &self.subscriptions {
-            let offsets = &wanted[subscription.filter];
+            let offsets = &wanted[&(subscription.filter, subscription.key)];
             let first = offsets.partition_point(|(offset, _)| *offset < subscription.start);
             let end = offsets.partition_point(|(offset, _)| *offset <= subscription.through).max(first);
             let needed = offsets[first..end]

@@ -1,7 +1,7 @@
 //! The rare states that the simulator learns from the counters of a node.
 
 /// Rare states, with the agents' counters that count them.
-pub(super) const COUNTED: [(&str, &str); 35] = [
+pub(super) const COUNTED: [(&str, &str); 36] = [
     ("sealed_early", "batcher_batches_sealed_early"),
     ("trim", "batcher_trims"),
     ("single_entry", "log_writer_single_entries"),
@@ -19,6 +19,7 @@ pub(super) const COUNTED: [(&str, &str); 35] = [
     ("cold_read", "delivery_cold_reads"),
     ("topic_list_written", "reader_lists_written"),
     ("topic_list_unusable", "reader_lists_damaged"),
+    ("key_filter_skipped_parts", "reader_key_skips"),
     ("deleted_events_skipped", "reader_deleted_lists_skipped"),
     ("handshake_timed_out", "conductor_timed_out"),
     ("entry_mended", "mending_entries_mended"),

@@ -141,6 +141,7 @@ fn read(
                 subscription_id,
                 from,
                 filter,
+                key: None,
                 start,
                 last_offset: offset,
                 received: Offset::ZERO,

@@ -44,7 +44,7 @@ pub fn erase_row(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
 }
 
 fn watch_from(machine: &Machine, cluster: &Cluster, deleted_at: u64) -> Result<(), Error> {
-    let watcher = cluster.subscribe_to_keys(StartAt::Offset(deleted_at), TABLE, b"");
+    let watcher = cluster.subscribe_to_changes(StartAt::Offset(deleted_at), TABLE, b"");
     match watcher.and_then(|mut watcher| Ok(watcher.next(WAIT)?.map(|event| event.offset))) {
         Ok(Some(offset)) if offset > deleted_at => {
             let what = format!("it has passed the delete at offset {deleted_at}, and got {offset}");

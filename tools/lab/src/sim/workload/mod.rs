@@ -136,6 +136,7 @@ pub struct SubscriptionStart {
     pub subscription_id: u64,
     pub from: SubscribeFrom,
     pub filter: &'static str,
+    pub key: Option<&'static str>,
     /// The first offset, as reported by the node.
     pub start: Offset,
     /// The last committed offset, as reported by the node.

@@ -10,11 +10,13 @@ use crate::sim::report::Violation;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence, Term};
 use tercet::base::prng::Prng;
-use tercet::entry::{EventParts, ID_ATTRIBUTE, INPUT_ATTRIBUTE, encode_event};
+use tercet::entry::{EventParts, ID_ATTRIBUTE, INPUT_ATTRIBUTE, KEY_ATTRIBUTE, encode_event};
 use tercet::protocol::client::{
     AckKind, AckRun, ClientHelloReply, ClientMessage, GoodbyeReason, Publish, PublishErrorCode, Purpose,
     ServerMessage,
 };
+
+pub(super) const KEYS: [&str; 7] = ["a", "ab", "b", "c", "d", "e", "f"];
 
 #[derive(Clone, Copy, Debug)]
 pub struct PublisherPlan {
@@ -36,6 +38,8 @@ pub struct PublisherPlan {
     pub unused_names_per_million: u64,
     /// Sometimes deletes its producer and continues with another one.
     pub is_anonymous: bool,
+    /// Most of its events have one of [`KEYS`].
+    pub has_keys: bool,
     pub nodes: u16,
 }
 
@@ -585,12 +589,14 @@ impl Publisher {
                 .and_then(|_| id_of(self.producer, sequence));
             let id = id.as_ref().map(|id| (ID_ATTRIBUTE, id.as_bytes()));
             let input = id.and(input_of(self.producer, sequence)).map(|input| (INPUT_ATTRIBUTE, input));
+            let key = KEYS.get(sequence.0 as usize / 4 % (KEYS.len() + 2)).filter(|_| self.plan.has_keys);
+            let key = key.map(|key| (KEY_ATTRIBUTE, key.as_bytes()));
             let parts = EventParts {
                 sequence,
                 timestamp_unix_ns: now_ns,
                 priority: 0,
                 topic,
-                attributes: &Vec::from_iter(id.into_iter().chain(input)),
+                attributes: &Vec::from_iter(id.into_iter().chain(input).chain(key)),
                 body: &body,
             };
             encode_event(&mut bytes, &parts).expect("the event is valid");

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::link::Link;
+use super::publisher::KEYS;
 use super::{Delivered, Fact, SubscriptionStart, TopicsCounted, event_hash, hash_topics, parse_filter};
 use crate::sim::net::SimNet;
 use crate::sim::node::client_address;
@@ -12,7 +13,7 @@ use tercet::archive::{Archived, visit_runs};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{NodeId, Offset};
 use tercet::base::prng::Prng;
-use tercet::entry::{EntryView, LogHistory, TopicRow};
+use tercet::entry::{AttributeFilter, EntryView, KEY_ATTRIBUTE, LogHistory, Passing, TopicRow};
 use tercet::protocol::client::{
     ClientHelloReply, ClientMessage, Entries, Events, Purpose, ServerMessage, Subscribe, SubscribeFrom,
     SubscribeMode, SubscriptionError, SubscriptionErrorCode,
@@ -36,6 +37,7 @@ struct ShortSubscription {
     subscription_id: u64,
     from: SubscribeFrom,
     filter: &'static str,
+    key: Option<&'static str>,
     credit_bytes: u32,
     /// Credit that is used and not yet returned to the node.
     used_bytes: u32,
@@ -60,6 +62,8 @@ pub struct ShortSubscriber {
     /// The newest one that any node has committed.
     pub history: Arc<LogHistory>,
     deadline_ns: u64,
+    /// Most subscriptions from an offset want one key.
+    reads_by_key: bool,
 }
 
 impl ShortSubscriber {
@@ -76,7 +80,13 @@ impl ShortSubscriber {
             last_received: Offset::ZERO,
             history: Arc::default(),
             deadline_ns: 200 * NS_PER_MS,
+            reads_by_key: false,
         }
+    }
+
+    #[must_use]
+    pub fn with_keys(self, reads_by_key: bool) -> Self {
+        Self { reads_by_key, ..self }
     }
 
     #[must_use]
@@ -165,7 +175,12 @@ impl ShortSubscriber {
             |number: &u32| self.subscriptions.iter().all(|subscription| subscription.number != *number);
         let number = (FIRST_NUMBER..).find(free).unwrap_or(FIRST_NUMBER);
         self.subscribed += 1;
+        let has_key = self.reads_by_key && from != SubscribeFrom::Earliest && self.prng.chance(800_000);
+        let key = has_key.then(|| KEYS[self.prng.below(KEYS.len() as u64) as usize]);
+        let attribute =
+            key.map(|key| AttributeFilter::new(KEY_ATTRIBUTE, [key.as_bytes()].into_iter(), false));
         let subscription = ShortSubscription {
+            key,
             number,
             subscription_id: (u64::from(self.node.0) << 40) | self.subscribed,
             from,
@@ -177,7 +192,15 @@ impl ShortSubscriber {
             next_offset: Offset::ZERO,
         };
         let request = Subscribe {
-            mode: SubscribeMode::Complete,
+            mode: attribute.as_ref().map_or(
+                SubscribeMode::Complete,
+                |AttributeFilter { name, values, .. }| SubscribeMode::Selected {
+                    passing: Passing::NONE,
+                    name,
+                    values,
+                    is_excluding: false,
+                },
+            ),
             subscription: number,
             from,
             credit_bytes: subscription.credit_bytes,
@@ -282,9 +305,10 @@ impl ShortSubscriber {
         let subscription = self.subscription(number)?;
         subscription.start = start;
         subscription.next_offset = start;
-        let ShortSubscription { subscription_id, from, filter, received, .. } = *subscription;
+        let ShortSubscription { subscription_id, from, filter, key, received, .. } = *subscription;
         facts.push(Fact::SubscriptionBegan(SubscriptionStart {
-            passing: tercet::entry::Passing::NONE,
+            passing: Passing::NONE,
+            key,
             subscription_id,
             from,
             filter,

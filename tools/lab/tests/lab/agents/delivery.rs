@@ -4,7 +4,8 @@
 use tercet::agent::Agent;
 use tercet::agent::connections::greeter::ServerInfo;
 use tercet::agent::delivery::{Delivery, DeliveryLimits};
-use tercet::agent::rings::commands::{ColdReadError, ColdReadReply, ColdReadRequest, Found, NewClient};
+use tercet::agent::rings::cold_reads::{ColdReadError, ColdReadReply, ColdReadRequest, Found};
+use tercet::agent::rings::commands::NewClient;
 use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::rings::{BatcherRings, ConductorRings, DeliveryNotice, ReaderRings, make_rings};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};

@@ -1,0 +1,74 @@
+//! The context of a distributed trace (W3C Trace Context), which an event carries in two attributes.
+//!
+//! An inherited trace must never make a valid event invalid. So an event that is near a limit gets none. Services store the result, so
+//! these rules must never change.
+
+use super::attributes::{AttributesView, attributes_bytes};
+use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX};
+
+pub const TRACEPARENT_ATTRIBUTE: &str = "traceparent";
+pub const TRACESTATE_ATTRIBUTE: &str = "tracestate";
+/// This much stays free for the attributes that timers, transactions, calls and dead letters add.
+const FREE_COUNT: usize = 8;
+const FREE_BYTES: usize = 4 << 10;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Trace {
+    pub parent: Vec<u8>,
+    pub state: Option<Vec<u8>>,
+}
+
+/// The trace id in a `traceparent`. Any other value is returned whole.
+pub fn find_trace_id(value: &[u8]) -> &[u8] {
+    let has_form = value.len() >= 55 && value[2] == b'-' && value[35] == b'-';
+    if has_form { &value[3..35] } else { value }
+}
+
+impl Trace {
+    #[inline]
+    pub fn of(attributes: AttributesView<'_>) -> Option<Self> {
+        let parent = attributes.get(TRACEPARENT_ATTRIBUTE)?.to_vec();
+        Some(Self { parent, state: attributes.get(TRACESTATE_ATTRIBUTE).map(<[u8]>::to_vec) })
+    }
+
+    /// Adds the trace, unless the event has its own, or is near a limit.
+    pub fn add_to<'a>(&'a self, attributes: &mut Vec<(&'a str, &'a [u8])>) {
+        let has = |wanted: &str| attributes.iter().any(|(name, _)| *name == wanted);
+        if has(TRACEPARENT_ATTRIBUTE) {
+            return;
+        }
+        let state = self.state.as_deref().filter(|_| !has(TRACESTATE_ATTRIBUTE));
+        let wanted = [(TRACEPARENT_ATTRIBUTE, Some(&*self.parent)), (TRACESTATE_ATTRIBUTE, state)];
+        for attribute in wanted.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+            attributes.push(attribute);
+            let fits = attributes.len() + FREE_COUNT <= ATTRIBUTES_COUNT_MAX
+                && attributes_bytes(attributes).is_ok_and(|bytes| bytes + FREE_BYTES <= ATTRIBUTES_BYTES_MAX);
+            if !fits {
+                attributes.pop();
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Trace;
+
+    fn list_added(own: &[(&'static str, &'static [u8])], state_bytes: usize) -> Vec<String> {
+        let trace = Trace { parent: b"p".to_vec(), state: Some(vec![b's'; state_bytes]) };
+        let mut attributes = own.to_vec();
+        trace.add_to(&mut attributes);
+        attributes[own.len()..].iter().map(|(name, _)| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn own_attributes_and_limits_come_first() {
+        assert_eq!(list_added(&[("key", b"1")], 1), ["traceparent", "tracestate"]);
+        assert_eq!(list_added(&[("traceparent", b"own")], 1), [""; 0]);
+        assert_eq!(list_added(&[("tracestate", b"own")], 1), ["traceparent"]);
+        assert_eq!(list_added(&[], 30_000), ["traceparent"]);
+        assert_eq!(list_added(&[("a", &b""[..]); 55], 1), ["traceparent"]);
+        assert_eq!(list_added(&[("a", &b""[..]); 56], 1), [""; 0]);
+    }
+}
