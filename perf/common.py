@@ -93,14 +93,14 @@ def stopping(*command: object, **kwargs: Any) -> Iterator[subprocess.Popen[str]]
 
 
 @contextlib.contextmanager
-def local_cluster(settings: dict[str, str] | None = None, program: Path = TERCET) -> Iterator[Cluster]:
-    """Three nodes on this machine, with their data in a temporary directory. `settings` are variables `TERCET_...`."""
+def local_cluster(settings: dict[str, str] | None = None, program: Path = TERCET, nodes: int = 3) -> Iterator[Cluster]:
+    """Nodes on this machine, with their data in a temporary directory. `settings` are variables `TERCET_...`."""
     variables = {"LOG": "error"} | (settings or {})
     environment = os.environ | {f"TERCET_{name}": text for name, text in variables.items()}
     if not program.exists():
         sys.exit(f"{program} is missing. Build it: cargo build --release")
     port = random.randrange(20000, 30000)
-    with stopping(program, "dev", "--base-port", port, stdout=subprocess.PIPE, env=environment) as dev:
+    with stopping(program, "dev", "--nodes", nodes, "--base-port", port, stdout=subprocess.PIPE, env=environment) as dev:
         assert dev.stdout
         ready = re.fullmatch(r"cluster is ready: (\S+) \(data in (.*)\)\n", dev.stdout.readline())
         if not ready:
