@@ -215,6 +215,6 @@ mod tests {
 
     #[test]
     fn stored_filters_never_change() {
-        assert_eq!(crate::base::checksum::hash64(0, &encode_filter()), 0);
+        assert_eq!(crate::base::checksum::hash64(0, &encode_filter()), 10_900_447_543_803_762_913);
     }
 }

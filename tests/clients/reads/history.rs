@@ -295,7 +295,7 @@ impl History {
         let filter = self.choices.filter(&self.model);
         self.note(&format!("open and stop the consumer {name} of {filter:?} at {start:?}"));
         let start_text = if start == Start::Earliest { "earliest" } else { "latest" };
-        driver.ok("reader", [&[&name, start_text, ""], &filter[..]].concat());
+        driver.ok("reader", [&[&name, "", start_text, ""], &filter[..]].concat());
         driver.ok("flush_consumer", [""; 0]);
         driver.ok("close_reader", [""; 0]);
         let opened = self.model.start(&Reader::new(filter), start);
