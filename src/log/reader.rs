@@ -156,7 +156,7 @@ impl<F: DiskFile> LogReader<F> {
             // The task stores its result for the log writer. The reader agent never gets here: it takes syncs out of the changes itself.
             CatalogChange::Sync(task) => drop(task.run()),
             CatalogChange::Removed(seq) => self.views.retain(|view| view.segment.seq() != seq),
-            CatalogChange::Counted(_) | CatalogChange::Purged(_) => {}
+            CatalogChange::Counted(_) | CatalogChange::Hashed(_) | CatalogChange::Purged(_) => {}
         }
     }
 

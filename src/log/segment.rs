@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::disk::{DiskError, DiskFile, Mapping};
+use super::key_hasher::HashedPart;
 use super::layout::{ENTRIES_POSITION, SegmentHeader, Slot};
 use super::published::{Point, Published, PublishedTail, SparseIndex};
 use super::purge::Purged;
@@ -178,6 +179,8 @@ pub enum CatalogChange<F> {
     Opened(Arc<Segment<F>>),
     /// The topics of the segment before the last one.
     Counted(Box<CountedPart>),
+    /// The keys of the next entries in the last segment.
+    Hashed(Box<HashedPart>),
     /// All entries from `first_removed` on were removed (truncate_suffix).
     SupersededFrom { first_removed: LogIndex },
     /// The reader is to sync this, because the log writer does not wait for it.

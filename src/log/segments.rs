@@ -15,6 +15,7 @@ use super::LogOptions;
 use super::disk::{DiskError, DiskFile};
 use super::error::{Corruption, LogError};
 use super::hold::is_unshared;
+use super::key_hasher::HashedPart;
 use super::layout::{SegmentHeader, Slot};
 use super::purge::Purged;
 use super::scanner::{Scanner, Tail};
@@ -277,6 +278,10 @@ impl<F: DiskFile> Segments<F> {
 
     pub fn announce_counts(&mut self, part: CountedPart) {
         self.changes.push(CatalogChange::Counted(Box::new(part)));
+    }
+
+    pub fn announce_keys(&mut self, part: HashedPart) {
+        self.changes.push(CatalogChange::Hashed(Box::new(part)));
     }
 
     pub fn announce_purge(&mut self, purged: Purged) {

@@ -1,8 +1,8 @@
 //! The reader's work on the key filters (`log/keys`): which filter it makes next, and which parts a search can skip.
 //!
-//! A *source* is a segment or an archive file. The reader reads one source at a time, the newest segment first, and a little faster than the
-//! log grows. A segment without keys is not read. The filter of the active segment exists only in memory, and grows only after a search
-//! has needed it.
+//! A *source* is a segment or an archive file. The log writer sends the hashes of a new segment's keys, and the archive makes the filter of a
+//! new file. Any other source is read, one at a time and the newest segment first, unless it is known to have no keys. The filter of the
+//! active segment exists only in memory. If the writer doesn't feed it, it grows only after a search has needed it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -15,8 +15,8 @@ use crate::base::ids::{LogIndex, Offset};
 use crate::entry::Place;
 use crate::log::layout::ENTRIES_POSITION;
 use crate::log::{
-    Disk, DiskError, FilterDraft, FilterName, KeyFilters, KeyHash, KeyPart, ListLimits, LogReader, ReadError,
-    SegmentSpan, Verdict,
+    Disk, DiskError, FilterDraft, FilterName, HashedPart, KeyFilters, KeyHash, KeyPart, ListLimits,
+    LogReader, ReadError, SegmentSpan, Verdict,
 };
 
 /// The number of remembered lookups. A search needs the same one for each piece of its source.
@@ -49,9 +49,13 @@ impl Source {
         }
     }
 
+    fn begins_at(self, place: Place) -> bool {
+        matches!(self, Self::Segment(segment) if segment.start == place)
+    }
+
     fn start(self) -> KeyPart {
         match self {
-            Self::Segment(segment) => KeyPart { next_position: ENTRIES_POSITION, ..end_at(segment.start) },
+            Self::Segment(segment) => start_of(segment.start),
             Self::Archive(header) => KeyPart { next_offset: header.first_offset, ..KeyPart::default() },
         }
     }
@@ -59,6 +63,10 @@ impl Source {
 
 fn end_at(place: Place) -> KeyPart {
     KeyPart { next_offset: place.offset, next_index: place.index, ..KeyPart::default() }
+}
+
+fn start_of(segment: Place) -> KeyPart {
+    KeyPart { next_position: ENTRIES_POSITION, ..end_at(segment) }
 }
 
 /// What a search does at an offset.
@@ -94,6 +102,8 @@ pub(super) struct KeyWork<D> {
     files: KeyFilters<D>,
     limits: ListLimits,
     draft: Option<(Source, FilterDraft)>,
+    /// The filters that the log writer feeds, each with the start of its segment.
+    fed: Vec<(Place, FilterDraft)>,
     /// The sources or the filters have changed since the draft's source was chosen.
     needs_plan: bool,
     /// A search has read the active segment.
@@ -114,6 +124,7 @@ impl<D: Disk> KeyWork<D> {
             files,
             limits,
             draft: None,
+            fed: Vec::new(),
             needs_plan: true,
             wants_active: false,
             lookups: VecDeque::new(),
@@ -130,9 +141,19 @@ impl<D: Disk> KeyWork<D> {
         self.due_ns.get_or_insert(0);
     }
 
-    /// Only an accepted loss removes entries that a draft has read.
     pub fn note_truncation(&mut self, first_removed: LogIndex) {
         self.draft.take_if(|(_, draft)| draft.end().next_index > first_removed);
+        self.fed.retain(|(_, draft)| draft.end().next_index <= first_removed);
+    }
+
+    pub fn take_hashes(&mut self, part: HashedPart) {
+        if part.is_first {
+            self.fed.retain(|(start, _)| *start != part.segment);
+            self.fed.push((part.segment, FilterDraft::starting_at(start_of(part.segment))));
+        }
+        if let Some((_, draft)) = self.fed.iter_mut().find(|(start, _)| *start == part.segment) {
+            part.add_to(draft);
+        }
     }
 
     /// A search may skip only entries up to `upto`.
@@ -141,11 +162,13 @@ impl<D: Disk> KeyWork<D> {
         let verdicts = match source.name() {
             Some(name) if self.look_up(name, hash) => &self.lookups[0].verdicts,
             name => {
-                if name.is_none() && !std::mem::replace(&mut self.wants_active, true) {
+                let fed = self.fed.iter().position(|(start, _)| source.begins_at(*start));
+                if name.is_none() && fed.is_none() && !std::mem::replace(&mut self.wants_active, true) {
                     self.note_change();
                 }
-                let draft = self.draft.as_ref().filter(|(of, _)| of.is_same(source));
-                of_draft = draft.map_or_else(Vec::new, |(_, draft)| draft.judge(hash));
+                let read = self.draft.as_ref().filter(|(of, _)| of.is_same(source)).map(|(_, draft)| draft);
+                let draft = fed.map(|place| &self.fed[place].1).or(read);
+                of_draft = draft.map_or_else(Vec::new, |draft| draft.judge(hash));
                 &of_draft
             }
         };
@@ -181,6 +204,7 @@ impl<D: Disk> KeyWork<D> {
 
     /// Deletes obsolete filters, and chooses the draft's source. Without `archive`, its files are not known yet.
     fn plan(&mut self, log: &LogReader<D::File>, archive: Option<&Archive<D>>) -> Result<(), DiskError> {
+        self.fed.retain(|(start, _)| log.segment_spans().any(|segment| segment.start == *start));
         self.files.load()?;
         let archived = archive.into_iter().flat_map(Archive::list_intact_files).map(Source::Archive);
         let sources = Vec::from_iter(archived.chain(log.segment_spans().map(Source::Segment)));
@@ -196,7 +220,9 @@ impl<D: Disk> KeyWork<D> {
         let chosen = chosen.or(active.filter(|active| self.wants_active || is_drafted(active)));
         let draft = self.draft.take();
         self.draft = chosen.map(|&source| {
-            let draft = draft.filter(|(of, _)| of.is_same(source)).map(|(_, draft)| draft);
+            let is_fed = |(start, _): &mut (Place, _)| source.name().is_some() && source.begins_at(*start);
+            let fed = self.fed.extract_if(.., is_fed).next().map(|(_, draft)| draft);
+            let draft = fed.or(draft.filter(|(of, _)| of.is_same(source)).map(|(_, draft)| draft));
             (source, draft.unwrap_or_else(|| FilterDraft::starting_at(source.start())))
         });
         Ok(())

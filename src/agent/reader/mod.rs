@@ -217,6 +217,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             match change {
                 CatalogChange::Sync(task) => (self.run_sync)(task),
                 CatalogChange::Counted(part) => self.lists.take_counts(*part),
+                CatalogChange::Hashed(part) => self.keys.take_hashes(*part),
                 CatalogChange::Purged(purged) => self.archiving.note_purge(purged),
                 change => {
                     self.prepare_archive_for(&change);

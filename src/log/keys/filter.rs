@@ -138,6 +138,13 @@ impl FilterDraft {
         }
     }
 
+    /// Adds a whole part.
+    pub fn add_part(&mut self, end: KeyPart, hashes: Vec<KeyHash>) {
+        assert!(self.hashes.is_empty(), "no part is open");
+        self.hashes = hashes;
+        self.advance(end, 0, 0);
+    }
+
     fn end_part(&mut self) {
         let blocks = self.hashes.len().div_ceil(KEYS_PER_BLOCK) as u32;
         let header = KeyPart { blocks, ..self.end }.encode();

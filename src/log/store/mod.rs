@@ -35,6 +35,7 @@ use super::ends::Ends;
 use super::error::LogError;
 use super::files::Files;
 use super::hard_state::{NUMBERS_PER_WRITE, StoredHardState};
+use super::key_hasher::KeyHasher;
 use super::layout::ENTRIES_POSITION;
 use super::page_cache::CachedSlices;
 use super::purge::Purge;
@@ -80,6 +81,7 @@ pub struct LogStore<D: Disk> {
     syncs: Syncs,
     cached: CachedSlices,
     topic_counter: TopicCounter,
+    key_hasher: KeyHasher,
     checkpoints: Checkpoints<D::File>,
     /// In a `memory` cluster: the log's end in `/dev/shm`. With it, the next start notices whether the page cache has lost entries.
     end_record: EndRecord<D::File>,
@@ -234,6 +236,9 @@ impl<D: Disk> LogStore<D> {
             self.roll()?;
         }
         self.topic_counter.add_entry(&entry);
+        if let Some(part) = self.key_hasher.add_entry(&entry.view()) {
+            self.segments.announce_keys(part);
+        }
         self.ends.stage(entry);
         Ok(())
     }

@@ -33,6 +33,7 @@ use crate::log::error::LogError;
 use crate::log::files::Files;
 use crate::log::hard_state::{HardStateFile, StoredHardState, note_possible_cache_loss};
 use crate::log::identity::Identity;
+use crate::log::key_hasher::KeyHasher;
 use crate::log::layout::{
     ENTRIES_POSITION, HARD_STATE_NAME, LOCK_NAME, REPAIR_NAME, SPARE_NAME, TAIL_NAME, segment_name,
 };
@@ -149,6 +150,7 @@ impl<D: Disk> LogStore<D> {
         let active = survey.live.last().map(|live| live.segment.header());
         let topic_counter =
             active.map(|active| TopicCounter::after(active, &survey.tail)).unwrap_or_default();
+        let key_hasher = active.map(|active| KeyHasher::after(active, &survey.tail)).unwrap_or_default();
         let is_cut = survey.report.cut.is_some();
 
         // A new segment needs a higher number than all files, and must not be obsolete by the checkpoint.
@@ -166,6 +168,7 @@ impl<D: Disk> LogStore<D> {
             syncs: Syncs::default(),
             cached: CachedSlices::default(),
             topic_counter,
+            key_hasher,
             checkpoints: Checkpoints::new(&survey.checkpoints),
             end_record: EndRecord::new(identity.incarnation),
             files: Files::new(disk, group_dir, directory, options, hard_state, stored.clone(), lock),

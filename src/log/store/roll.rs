@@ -154,6 +154,9 @@ impl<D: Disk> LogStore<D> {
         file.set_path(&path);
         let slot = Slot::fresh(&header, self.watermark.commit_hint());
         let start = self.ends.continue_in(at, &header);
+        if let Some(part) = self.key_hasher.begin_segment(&header) {
+            self.segments.announce_keys(part);
+        }
         self.segments.add(Segment::new(header, path, file), slot, start);
         if let Some(part) = self.topic_counter.begin_segment(&header) {
             self.segments.announce_counts(part);
