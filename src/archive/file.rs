@@ -384,6 +384,10 @@ impl<F: DiskFile> FileWriter<F> {
         self.topics.encoded_bytes()
     }
 
+    pub const fn stored_bytes(&self) -> u64 {
+        self.output.position
+    }
+
     /// Adds an event. If a write fails, [`check`](Self::check) returns the error.
     pub fn push(&mut self, archived: Archived<'_>) {
         assert!(archived.offset >= self.open.next_offset, "a file has its events in order");

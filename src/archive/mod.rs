@@ -67,6 +67,8 @@ pub struct ArchiveLimits {
     /// This many neighbours are merged, if they have at most `merged_bytes` together.
     pub merge_count: usize,
     pub merged_bytes: u64,
+    /// A file with the events of a peer ends when it has this size.
+    pub copied_bytes: u64,
     /// Bytes of the log, or of archived events, that one step reads.
     pub step_bytes: u64,
     /// The pause between two scrubs. A scrub reads all files to find damage.
@@ -81,6 +83,7 @@ impl Default for ArchiveLimits {
             rows_bytes: 512 << 10,
             merge_count: 16,
             merged_bytes: 64 << 20,
+            copied_bytes: u64::MAX,
             step_bytes: 1 << 20,
             scrub_pause_ns: 24 * 3600 * crate::base::clock::NS_PER_S,
             erasures: ErasureLimits::default(),

@@ -261,8 +261,10 @@ impl<D: Disk> Archive<D> {
         });
         visited.expect("the piece was checked");
         // The draft ends where the sender's file ends, which limits its size.
+        let is_full = writer.stored_bytes() >= self.limits.copied_bytes;
         let draft = self.draft_mut();
-        draft.until = draft.until.min(piece.boundary.max(piece.span.next));
+        draft.until =
+            draft.until.min(if is_full { piece.span.next } else { piece.boundary.max(piece.span.next) });
         self.extend_draft(writer, &added)
     }
 

@@ -137,7 +137,14 @@ pub fn open_archive<D: Disk>(
     rules: Arc<ArchiveRules>,
     history: &Arc<LogHistory>,
 ) -> Result<Archive<D>, NodeFailure> {
-    let mut archive = Archive::new(disk, &group_dir(data_dir, GROUP), ArchiveLimits::default());
+    load_archive(Archive::new(disk, &group_dir(data_dir, GROUP), ArchiveLimits::default()), rules, history)
+}
+
+pub(super) fn load_archive<D: Disk>(
+    mut archive: Archive<D>,
+    rules: Arc<ArchiveRules>,
+    history: &Arc<LogHistory>,
+) -> Result<Archive<D>, NodeFailure> {
     archive.set_history(Arc::clone(history));
     archive.set_rules(rules);
     // The callers use no event that is in the log, so no file needs a comparison with the log.
@@ -213,34 +220,40 @@ pub fn fill_archive<D: Disk, E: From<NodeFailure>>(
     end: Offset,
     mut fetch: impl FnMut(&mut Archive<D>, PieceRequest) -> Result<Option<Piece>, E>,
 ) -> Result<(), E> {
-    loop {
-        let step = match archive.step(None, end).expect("it reads no log") {
-            Step::Idle => return Ok(()),
-            Step::Wants(request) => {
-                fetch(archive, request)?.map_or(Step::Worked, |piece| archive.take_piece(&piece))
-            }
-            step => step,
-        };
-        match step {
-            // The task stores its result, and the next step reports a failure.
-            Step::Sync(task) => drop(task.run()),
-            Step::Failed(error) => return Err(NodeFailure::from(error).into()),
-            // Only `take_piece` can have returned this: it has refused the piece.
-            Step::Idle => {
-                return Err(
-                    NodeFailure::Damaged("a part of the archive is not valid; try again".to_owned()).into()
-                );
-            }
-            _ => {}
+    while step_archive(archive, end, &mut fetch)? {}
+    Ok(())
+}
+
+/// One step of [`fill_archive`]. False: nothing is left to do.
+pub(super) fn step_archive<D: Disk, E: From<NodeFailure>>(
+    archive: &mut Archive<D>,
+    end: Offset,
+    fetch: impl FnOnce(&mut Archive<D>, PieceRequest) -> Result<Option<Piece>, E>,
+) -> Result<bool, E> {
+    let step = match archive.step(None, end).expect("it reads no log") {
+        Step::Idle => return Ok(false),
+        Step::Wants(request) => {
+            fetch(archive, request)?.map_or(Step::Worked, |piece| archive.take_piece(&piece))
         }
+        step => step,
+    };
+    match step {
+        // The task stores its result, and the next step reports a failure.
+        Step::Sync(task) => drop(task.run()),
+        Step::Failed(error) => return Err(NodeFailure::from(error).into()),
+        // Only `take_piece` can have returned this: it has refused the piece.
+        Step::Idle => {
+            return Err(
+                NodeFailure::Damaged("a part of the archive is not valid; try again".to_owned()).into()
+            );
+        }
+        _ => {}
     }
+    Ok(true)
 }
 
 /// The rules under which the archive of a backup is complete. `None`: it has no such file.
-pub(super) fn read_backup_rules(
-    disk: &impl Disk,
-    data_dir: &Path,
-) -> Result<Option<ArchiveRules>, NodeFailure> {
+fn read_backup_rules(disk: &impl Disk, data_dir: &Path) -> Result<Option<ArchiveRules>, NodeFailure> {
     let path = group_dir(data_dir, GROUP).join(ARCHIVE_NAME).join(RULES_NAME);
     if !disk.exists(&path)? {
         return Ok(None);

@@ -1,24 +1,23 @@
-//! Writes a log into a new data directory, for a backup or a restore. The hard state is written last, so an interrupted copy can be
-//! recognized.
+//! Writes a log into a new data directory, for a restore. The hard state is written last, so an interrupted copy can be recognized.
 
 use std::path::Path;
 
-use super::files::log_of;
+use super::directory::log_of;
 use crate::base::files::sync_parent;
-use crate::base::ids::{ClusterId, EntryId, LogIndex};
+use crate::base::ids::{EntryId, LogIndex};
 use crate::base::limits::SEGMENT_BYTES_MIN;
 use crate::entry::{Entry, LogBase};
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, LOCK_NAME};
 use crate::log::{
     self, Checkpoint, CheckpointRequest, Disk, Identity, LogOptions, LogStore, RealDisk, StoredHardState,
 };
-use crate::node::{GROUP, NO_NODE, NodeFailure, random_incarnation};
+use crate::node::{GROUP, NodeFailure};
 use crate::raft::TermRuns;
 
 /// Bytes that are written before a flush.
 const FLUSH_BYTES: usize = 8 << 20;
 
-/// Options for a backup, and for a log that is only read. Each segment's header has its real size.
+/// Options for a log that is only read. Each segment's header has its real size.
 pub fn read_options() -> LogOptions {
     LogOptions::new(GROUP, SEGMENT_BYTES_MIN).expect("the minimum is valid")
 }
@@ -31,37 +30,11 @@ pub struct LogCopy<D: Disk = RealDisk> {
 }
 
 impl<D: Disk + Clone> LogCopy<D> {
-    /// A backup of this cluster. It starts with `first`. If that is not the cluster's first entry, it needs a checkpoint.
+    /// The log starts with `first`. If that is not the cluster's first entry, it needs a checkpoint.
     ///
     /// # Errors
     /// The directory is not empty, or the disk fails.
     pub fn create(
-        disk: D,
-        dir: &Path,
-        cluster_id: ClusterId,
-        first: &Entry,
-        checkpoint: Option<Checkpoint>,
-    ) -> Result<Self, NodeFailure> {
-        let identity = Identity { cluster_id, node_id: NO_NODE, incarnation: random_incarnation()? };
-        Self::create_like(disk, dir, identity, first, checkpoint)
-    }
-
-    /// As [`create`](Self::create), but with the identity of an existing backup, whose log the copy is to replace.
-    ///
-    /// # Errors
-    /// The directory is not empty, or the disk fails.
-    pub fn create_like(
-        disk: D,
-        dir: &Path,
-        identity: Identity,
-        first: &Entry,
-        checkpoint: Option<Checkpoint>,
-    ) -> Result<Self, NodeFailure> {
-        // The segments have the smallest size, because filling a large one with zeros would slow down a node on the same disk.
-        Self::create_as(disk, dir, identity, read_options(), first, checkpoint)
-    }
-
-    pub(super) fn create_as(
         disk: D,
         dir: &Path,
         identity: Identity,

@@ -4,23 +4,43 @@
 //! connection. If the log is trimmed, it also needs a checkpoint, the topic lists of the deleted events, and the archive.
 //!
 //! Retention continues during the copy. If it overtakes the copy, the copy is deleted, and starts again.
+//!
+//! An update is the same work. It only takes the parts of the log and the files of the archive from the old backup, where that has them.
 
-use std::path::Path;
+use std::collections::{BTreeMap, VecDeque};
+use std::io::IoSlice;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::archive::{ArchiveNeeds, fill_archive, find_damage, open_archive, write_backup_rules};
-use super::copy::{LogCopy, remove_copy};
+use super::archive::{
+    ArchiveNeeds, find_damage, gaps_before, load_archive, step_archive, write_backup_rules,
+};
+use super::directory::log_of;
+use super::disk::BackupDisk;
 use super::error::BackupError;
-use super::files::{check_unowned, log_of};
-use super::history::HistoryCheck;
-use super::previous::{self, PreviousBackup};
-use super::update::OldBackup;
+use super::history::{self, Witness};
+use super::log_parts::{LogBuilder, LogPart};
+use super::manifest::{Contents, OBJECT_BYTES};
+use super::old::OldBackup;
+use super::previous::has_removed_events;
+use super::store::Store;
+use super::target::{Inspected, Mode, Target};
+use super::tree::Tree;
+use crate::archive::{Archive, ArchiveLimits};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::client::{Cluster, Error, LogSource};
-use crate::entry::{Entry, EntryHeader};
-use crate::log::{self, Checkpoint, RealDisk};
+use crate::entry::{ArchiveRules, Entry, EntryHeader, LogStart};
+use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME};
+use crate::log::{
+    self, Checkpoint, Disk, DiskError, DiskFile, StoredCheckpoint, StoredHardState, checkpoint_name,
+};
+use crate::raft::TermRuns;
 
+/// An erasure rewrites whole files, and an update needs the space for that. So the archive of a backup has small ones.
+const ARCHIVE_FILE_BYTES: u64 = 2 * OBJECT_BYTES as u64 - (1 << 20);
+/// An update frees the space of replaced files when they are this part of the archive.
+const GARBAGE_PARTS: u64 = 100;
 /// A backup makes this many attempts, and further attempts until the cluster's timeout.
 const ATTEMPTS_MIN: usize = 3;
 const CHECKPOINT_ATTEMPTS_MAX: usize = 20;
@@ -31,10 +51,12 @@ const LISTS_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub enum Progress {
     Log {
+        first: LogIndex,
         copied: LogIndex,
         end: LogIndex,
     },
     Archive {
+        first: Offset,
         copied: Offset,
         end: Offset,
     },
@@ -52,188 +74,322 @@ pub struct Source<'a> {
 #[derive(Debug)]
 pub struct Backup {
     pub last: EntryHeader,
-    /// The size of the entries and archived events that the nodes have sent.
+    /// The size of the objects that this run has written.
     pub bytes: u64,
     /// No node has sent the topics of the deleted events before this offset.
     pub lists_start: Offset,
     /// The log has events that are erased, because retention has not deleted them yet.
     pub has_erased_events: bool,
-    /// The damaged parts of the old backup's archive, which were copied again.
+    /// What was missing or damaged in the old backup.
     pub repaired: Vec<String>,
-    pub previous: Vec<PreviousBackup>,
-    /// The cluster is known to continue the history of the old backup.
-    is_continued: bool,
+    /// The addresses of the previous backups. With `prunes`, they are deleted.
+    pub previous: Vec<PathBuf>,
 }
 
-/// Makes a backup in a new or empty directory.
+/// Makes a backup, or updates one. With `prunes`, no previous backup stays.
 ///
 /// # Errors
-/// The cluster or the disk fails. No incomplete copy stays.
-pub fn create(source: Source<'_>, dir: &Path) -> Result<Backup, BackupError> {
-    check_unowned(dir)?;
-    Copier::new(source, dir, None)?.run()
+/// The cluster or the store fails, or the cluster lacks entries of the old backup. A backup in the store is then still valid.
+pub fn back_up(
+    source: Source<'_>,
+    store: Arc<dyn Store>,
+    mode: Mode,
+    prunes: bool,
+) -> Result<Backup, BackupError> {
+    let Source { cluster, on_progress } = source;
+    let inspected = Inspected::inspect(store, mode)?;
+    let mut log = cluster.log_source()?;
+    log.commit_index()?;
+    let mut target = inspected.claim(log.cluster_id().expect("a node has answered"))?;
+    let old = target.check_old_backup()?;
+    let mut copier = Copier { cluster, on_progress, log, target: &mut target, old: old.as_ref(), prunes };
+    let copied = copier.run();
+    let swept = target.sweep();
+    let backup = copied?;
+    swept.map_err(|error| {
+        BackupError::Failed(format!(
+            "{} is updated, but its old objects remain, and can hold erased events: {error}",
+            target.address().display()
+        ))
+    })?;
+    Ok(backup)
 }
 
-/// Replaces the backup in `dir`. Of the archive, the nodes send only what is new. With `prunes`, no previous backup stays.
-///
-/// # Errors
-/// As for [`create`], or the cluster lacks entries of the old backup. The directory then still has a valid backup.
-pub fn update(source: Source<'_>, dir: &Path, prunes: bool) -> Result<Backup, BackupError> {
-    check_unowned(dir)?;
-    let old = OldBackup::open(dir)?;
-    let copied = Copier::new(source, &old.new_dir, Some(&old)).and_then(Copier::run);
-    let replaced = copied.and_then(|backup| old.replace(backup.is_continued).map(|()| backup));
-    // This also runs after a failure, to move the old log back.
-    let cleaned = old.clean_up();
-    let backup = replaced?;
-    cleaned?;
-    Ok(Backup { previous: previous::review(dir, backup.last.index, prunes)?, ..backup })
-}
-
-struct Copier<'a> {
+struct Copier<'a, 'p> {
     cluster: &'a Cluster,
-    on_progress: &'a mut dyn FnMut(Progress) -> Result<(), BackupError>,
+    on_progress: &'p mut dyn FnMut(Progress) -> Result<(), BackupError>,
     log: LogSource,
-    /// The directory of the new copy.
-    dir: &'a Path,
-    /// The backup that the new copy will replace.
+    target: &'a mut Target,
     old: Option<&'a OldBackup>,
+    prunes: bool,
 }
 
-/// What a copy knows before it writes a file.
-struct Start<'a> {
-    /// The first entries of the log. There is at least one.
-    entries: Vec<Entry>,
-    end: LogIndex,
+/// Why an attempt has ended early.
+enum Stop {
+    /// Retention has deleted an entry that it needs.
+    Overtaken,
+    Failed(BackupError),
+}
+
+impl<E: Into<BackupError>> From<E> for Stop {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// The backup that an attempt makes.
+struct Draft<'a> {
+    tree: Arc<Tree>,
+    dir: PathBuf,
+    log: Vec<LogPart>,
     needs: ArchiveNeeds,
-    history: Option<HistoryCheck<'a>>,
+    /// The old backup, if the cluster is known to continue its history.
+    continued: Option<&'a OldBackup>,
+    /// The removed bytes of the tree at the last commit. `None`: there was no commit.
+    removed_at_commit: Option<u64>,
 }
 
-impl<'a> Copier<'a> {
-    fn new<'s: 'a>(
-        source: Source<'s>,
-        dir: &'a Path,
-        old: Option<&'a OldBackup>,
-    ) -> Result<Self, BackupError> {
-        let Source { cluster, on_progress } = source;
-        Ok(Self { cluster, on_progress, log: cluster.log_source()?, dir, old })
+impl Draft<'_> {
+    fn disk(&self) -> BackupDisk {
+        BackupDisk::Stored(Arc::clone(&self.tree))
     }
 
-    fn run(mut self) -> Result<Backup, BackupError> {
+    fn write_file(&self, path: &Path, bytes: &[u8]) -> Result<(), DiskError> {
+        let file = self.disk().create(path, 0)?;
+        file.write_at(&[IoSlice::new(bytes)], 0)?;
+        file.sync_data()
+    }
+
+    fn write_checkpoint(&self, checkpoint: Checkpoint) -> Result<(), DiskError> {
+        let LogPart { header, object } = &self.log[0];
+        let first_segment = header.to_segment(self.tree.cluster_id(), object.bytes);
+        let stored = StoredCheckpoint {
+            number: 1,
+            log_start: LogStart { index: header.base_index, offset: header.base_offset },
+            first_segment,
+            runs: TermRuns::after(first_segment.base_id()),
+            is_ahead: checkpoint.id.index >= header.base_index,
+            checkpoint: Checkpoint { cluster_id: first_segment.cluster_id, ..checkpoint },
+        };
+        self.write_file(&log_of(&self.dir).join(checkpoint_name(stored.number)), &stored.encode())
+    }
+}
+
+impl<'a> Copier<'a, '_> {
+    fn run(&mut self) -> Result<Backup, BackupError> {
         let started = Instant::now();
         let timeout = self.cluster.timeout;
         for _ in (0..).take_while(|attempt| *attempt < ATTEMPTS_MIN || started.elapsed() < timeout) {
-            if let Some(backup) = self.attempt()? {
-                return Ok(backup);
+            let tree = self.target.begin();
+            match self.attempt(Arc::clone(&tree)) {
+                Ok(backup) => return Ok(backup),
+                Err(Stop::Failed(error)) => return Err(tree.check().map_or_else(Into::into, |()| error)),
+                Err(Stop::Overtaken) => (self.on_progress)(Progress::Restart)?,
             }
-            (self.on_progress)(Progress::Restart)?;
+            // The last sweep reports an error.
+            let _ = self.target.sweep();
         }
         let what = "retention deletes the log faster than it is copied; raise log.retention_bytes or log.retention_age";
         Err(BackupError::Failed(what.to_owned()))
     }
 
-    /// Copies the log up to the current commit index. `None`: retention was faster. Leaves no incomplete copy.
-    fn attempt(&mut self) -> Result<Option<Backup>, BackupError> {
+    /// Copies the cluster up to its current commit index.
+    fn attempt(&mut self, tree: Arc<Tree>) -> Result<Backup, Stop> {
         let mut end = self.log.commit_index()?;
         self.log.choose_longest_log(end)?;
         // If the log is trimmed, the answer begins at the log's start.
         let entries = self.log.read_log(LogIndex(1))?;
-        let first = &entries[0];
-        let checkpoint = (first.index() > LogIndex(1))
-            .then(|| read_checkpoint(&mut self.log, first.index()))
-            .transpose()?;
+        let first = *entries[0].header();
+        let checkpoint =
+            (first.index > LogIndex(1)).then(|| read_checkpoint(&mut self.log, first.index)).transpose()?;
         if let Some(checkpoint) = &checkpoint {
             // The copy must reach the checkpoint, and the service's snapshot that has allowed the trim.
             end = self.log.commit_index()?.max(checkpoint.id.index);
         }
-
-        let cluster_id = self.log.cluster_id().expect("a node has answered");
-        if let Some(old) = self.old.filter(|old| old.identity.cluster_id != cluster_id) {
-            let what =
-                format!("{} is a backup of another cluster; make a new one with --output", old.dir.display());
-            return Err(BackupError::BadDirectory(what));
-        }
-        let check =
-            |old: &'a OldBackup| HistoryCheck::begin(&old.dir, first.index(), end, checkpoint.as_ref());
-        let history = self.old.map(check).transpose()?;
-        let needs = ArchiveNeeds::new(checkpoint.as_slice());
-        let copy = match self.old {
-            Some(old) => LogCopy::create_like(RealDisk, self.dir, old.identity, first, checkpoint)?,
-            None => LogCopy::create(RealDisk, self.dir, cluster_id, first, checkpoint)?,
+        let last = *self.read_entry(end)?.header();
+        let mut draft = Draft {
+            tree,
+            dir: self.target.address().to_owned(),
+            log: Vec::new(),
+            needs: ArchiveNeeds::new(checkpoint.as_slice()),
+            continued: self.compare_history(first.index, end, checkpoint.as_ref())?,
+            removed_at_commit: None,
         };
-        let copied = self.fill(copy, Start { entries, end, needs, history });
-        if !matches!(copied, Ok(Some(_))) {
-            remove_copy(self.dir)?;
-        }
-        copied
-    }
-
-    fn fill(&mut self, mut copy: LogCopy, start: Start<'_>) -> Result<Option<Backup>, BackupError> {
-        let Start { mut entries, end, mut needs, mut history } = start;
-        let first = *entries[0].header();
         let lists = read_deleted_topics(self.cluster, first.base_offset);
-        log::write_deleted_lists(&RealDisk, &log_of(self.dir), &first, &lists)?;
+        log::write_deleted_lists(&draft.disk(), &log_of(&draft.dir), &first, &lists)?;
+        draft.log = self.copy_log(&mut draft, entries.into(), end)?;
 
-        let mut bytes = 0;
-        let mut next = first.index;
-        let last = 'log: loop {
-            for entry in entries {
-                if entry.index() != next {
-                    return Ok(None);
-                }
-                history.iter_mut().try_for_each(|history| history.check_entry(&entry))?;
-                needs.note(&entry.view());
-                bytes += entry.len_bytes() as u64;
-                copy.append(entry.clone())?;
-                if next == end {
-                    break 'log *entry.header();
-                }
-                next = next.next();
-            }
-            (self.on_progress)(Progress::Log { copied: next.prev(), end })?;
-            entries = self.log.read_log(next)?;
-        };
+        checkpoint.map(|checkpoint| draft.write_checkpoint(checkpoint)).transpose()?;
+        draft.write_file(&draft.dir.join(IDENTITY_NAME), &self.target.identity().encode())?;
+        let hard_state = StoredHardState { term: last.term, closed: true, ..StoredHardState::default() };
+        draft.write_file(&draft.dir.join(HARD_STATE_NAME), &hard_state.encode_file())?;
 
-        let mut backup = Backup {
-            last,
-            bytes,
-            lists_start: lists.first().map_or(first.base_offset, |(offset, _)| *offset),
-            has_erased_events: false,
-            repaired: Vec::new(),
-            previous: Vec::new(),
-            is_continued: history.is_some_and(|history| history.is_continued),
-        };
+        let damaged = self.old.iter().flat_map(|old| &old.damaged);
+        let mut repaired =
+            Vec::from_iter(damaged.map(|path| format!("{} was missing or damaged", path.display())));
         // A cluster that has never had rules for kept topics has no archive.
-        if needs.rules().index > LogIndex::ZERO {
-            self.copy_archive(&needs, &mut backup)?;
+        let has_archive = draft.needs.rules().index > LogIndex::ZERO;
+        let rules = has_archive.then(|| self.copy_archive(&mut draft, &mut repaired)).transpose()?;
+        self.prepare_commit(&draft, rules.as_deref())?;
+        let previous = self.target.list_previous();
+        if self.prunes {
+            self.target.prune(last.index);
         }
-        copy.finish()?;
-        Ok(Some(backup))
+        self.commit(&mut draft)?;
+        let mut erasures = rules.iter().flat_map(|rules| &rules.erasures);
+        Ok(Backup {
+            last,
+            bytes: self.target.uploaded_bytes(),
+            lists_start: lists.first().map_or(first.base_offset, |(offset, _)| *offset),
+            has_erased_events: erasures.any(|erasure| erasure.before > first.base_offset),
+            repaired,
+            previous,
+        })
     }
 
-    /// Writes the archive and its rules. `needs` has seen the whole copied log.
-    fn copy_archive(&mut self, needs: &ArchiveNeeds, backup: &mut Backup) -> Result<(), BackupError> {
-        let rules = self.log.read_rules()?;
-        if let Some(old) = self.old.filter(|_| backup.is_continued) {
-            old.share_archive(rules.index, needs.history())?;
+    fn read_entry(&mut self, index: LogIndex) -> Result<Entry, Stop> {
+        self.log
+            .read_log(index)?
+            .into_iter()
+            .next()
+            .filter(|entry| entry.index() == index)
+            .ok_or(Stop::Overtaken)
+    }
+
+    /// Returns the old backup if the cluster, whose log reaches from `first` to `end`, is known to continue it.
+    fn compare_history(
+        &mut self,
+        first: LogIndex,
+        end: LogIndex,
+        checkpoint: Option<&Checkpoint>,
+    ) -> Result<Option<&'a OldBackup>, Stop> {
+        let Some((old, extent)) = self.old.and_then(|old| Some((old, old.extent?))) else { return Ok(None) };
+        let index = extent.last_index;
+        let witness = match checkpoint {
+            _ if index > end => Witness::None,
+            Some(checkpoint) if index < first => Witness::Checkpoint(checkpoint),
+            _ => Witness::Entry(self.read_entry(index)?),
+        };
+        Ok(history::is_continued(old, index, extent.last_chain, witness)?.then_some(old))
+    }
+
+    /// `entries` are the first ones of the log.
+    fn copy_log(
+        &mut self,
+        draft: &mut Draft<'_>,
+        mut entries: VecDeque<Entry>,
+        end: LogIndex,
+    ) -> Result<Vec<LogPart>, Stop> {
+        let first = *entries[0].header();
+        draft.needs.note(&entries[0].view());
+        let old_parts = draft.continued.map_or_else(BTreeMap::new, |old| old.list_parts(first.index));
+        // Of the entries in these parts, the archive depends only on the last ones of two kinds.
+        let last_configuration = old_parts.values().map(|part| part.header.last_configuration).max();
+        let last_trim = old_parts.values().map(|part| part.header.last_trim).max();
+        for index in [last_configuration, last_trim].into_iter().flatten().filter(|it| *it > LogIndex::ZERO) {
+            draft.needs.note(&self.read_entry(index)?.view());
         }
-        let mut archive = open_archive(RealDisk, self.dir, Arc::new(rules), needs.history())?;
-        backup.repaired = find_damage(&mut archive)?;
-        // With the highest index, all trims in the copied log count.
-        let end = needs.log_start(LogIndex(COUNTER_MAX));
-        fill_archive(&mut archive, end, |archive, request| {
-            (self.on_progress)(Progress::Archive { copied: request.span.first, end })?;
-            let piece = self.log.read_archive(request)?;
-            match &piece {
-                Some(piece) => backup.bytes += piece.runs.len() as u64,
-                // The cluster's rules have changed, so the copy continues under the new rules.
-                None => archive.set_rules(Arc::new(self.log.read_rules()?)),
+
+        let mut builder = LogBuilder::new(&draft.tree, &first);
+        while builder.next_index() <= end {
+            let next = builder.next_index();
+            if let Some(part) = old_parts.get(&next) {
+                builder.reuse(part)?;
+                entries.clear();
+                continue;
             }
-            Ok::<_, BackupError>(piece)
-        })?;
-        backup.has_erased_events =
-            archive.rules().erasures.iter().any(|erasure| erasure.before > needs.first_stored);
-        Ok(write_backup_rules(&RealDisk, self.dir, archive.rules())?)
+            if entries.is_empty() {
+                (self.on_progress)(Progress::Log { first: first.index, copied: next.prev(), end })?;
+                entries = self.log.read_log(next)?.into();
+            }
+            let entry = entries.pop_front().filter(|entry| entry.index() == next).ok_or(Stop::Overtaken)?;
+            draft.needs.note(&entry.view());
+            builder.append(&entry)?;
+        }
+        Ok(builder.finish()?)
+    }
+
+    /// Fills the archive, and removes the expired and erased events from it. Returns its rules.
+    fn copy_archive(
+        &mut self,
+        draft: &mut Draft<'_>,
+        repaired: &mut Vec<String>,
+    ) -> Result<Arc<ArchiveRules>, BackupError> {
+        let rules = Arc::new(self.log.read_rules()?);
+        if let Some(old) = draft.continued {
+            old.share_archive(&draft.tree, rules.index, draft.needs.history())?;
+        }
+        let mut limits = ArchiveLimits {
+            copied_bytes: ARCHIVE_FILE_BYTES,
+            merged_bytes: ARCHIVE_FILE_BYTES,
+            ..Default::default()
+        };
+        // A rename costs nothing here, and spares the next update the search for erased events.
+        limits.erasures.lag = 0;
+        let mut archive = load_archive(
+            Archive::new(draft.disk(), &log_of(&draft.dir), limits),
+            rules,
+            draft.needs.history(),
+        )?;
+        if draft.continued.is_some_and(OldBackup::is_adopted) {
+            repaired.extend(find_damage(&mut archive)?);
+        }
+
+        // With the highest index, all trims in the copied log count.
+        let end = draft.needs.log_start(LogIndex(COUNTER_MAX));
+        let first = archive.rules().first_offset();
+        let garbage_bytes_max = ARCHIVE_FILE_BYTES.max(archive.size_bytes() / GARBAGE_PARTS);
+        while step_archive(&mut archive, end, |archive, request| {
+            let piece = self.log.read_archive(request)?;
+            if piece.is_none() {
+                if draft.removed_at_commit.is_some() {
+                    return Err(BackupError::Failed(
+                        "the rules for kept topics have changed; try again".to_owned(),
+                    ));
+                }
+                // The cluster's rules have changed, so the copy continues under the new rules.
+                archive.set_rules(Arc::new(self.log.read_rules()?));
+            }
+            Ok(piece)
+        })? {
+            let gap = archive.gaps().first().map(|gap| gap.first).filter(|first| *first < end);
+            (self.on_progress)(Progress::Archive { first, copied: gap.unwrap_or(end), end })?;
+            // Without gaps the backup is valid, because its rules hide the events that are still to be removed.
+            let garbage_bytes = draft.tree.removed_bytes() - draft.removed_at_commit.unwrap_or(0);
+            if garbage_bytes >= garbage_bytes_max && gap.is_none() {
+                self.prepare_commit(draft, Some(archive.rules()))?;
+                self.commit(draft)?;
+                // The last sweep reports an error.
+                let _ = self.target.sweep();
+            }
+        }
+        assert!(gaps_before(&archive, end).is_empty(), "a backup has all kept events");
+        Ok(Arc::clone(archive.rules()))
+    }
+
+    /// Before the first commit, stores the rules, and decides whether the old backup stays.
+    fn prepare_commit(&mut self, draft: &Draft<'_>, rules: Option<&ArchiveRules>) -> Result<(), BackupError> {
+        if draft.removed_at_commit.is_some() {
+            return Ok(());
+        }
+        rules.map(|rules| write_backup_rules(&draft.disk(), &draft.dir, rules)).transpose()?;
+        let first_offset = draft.log[0].header.base_offset;
+        let is_obsolete = draft.continued.and_then(|old| old.extent).is_some_and(|old| {
+            !rules.is_some_and(|rules| {
+                has_removed_events(&old, rules, first_offset, self.target.covered_index())
+            })
+        });
+        if let Some(old) = self.old.filter(|_| !is_obsolete) {
+            self.target.keep(old);
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self, draft: &mut Draft<'_>) -> Result<(), BackupError> {
+        draft.tree.check()?;
+        self.target.commit(Contents { log: draft.log.clone(), files: draft.tree.copy_files() })?;
+        draft.removed_at_commit = Some(draft.tree.removed_bytes());
+        Ok(())
     }
 }
 

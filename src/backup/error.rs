@@ -1,5 +1,6 @@
 //! Why a backup has failed.
 
+use super::store::StoreError;
 use crate::client::Error;
 use crate::log::{DiskError, LogError};
 use crate::node::NodeFailure;
@@ -11,6 +12,8 @@ pub enum BackupError {
     Cluster(#[from] Error),
     #[error(transparent)]
     Files(#[from] NodeFailure),
+    #[error(transparent)]
+    Store(#[from] StoreError),
     /// The user must choose another directory.
     #[error("{0}")]
     BadDirectory(String),

@@ -8,11 +8,11 @@
 //! archive also does its other pending work, so it can merge, rewrite and delete its own files.
 
 use std::collections::VecDeque;
-use std::path::Path;
 use std::sync::Arc;
 
 use super::archive::{check_origins, fill_archive, find_damage, open_archive};
 use super::copy::read_options;
+use super::disk::BackupDisk;
 use crate::archive::{Archive, ArchiveError, KeepFilter, RunWriter, visit_entry};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
@@ -24,10 +24,10 @@ use crate::protocol::archive::{Piece, PieceRequest};
 const PASS_BYTES_MAX: usize = 256 << 20;
 
 struct Input<'a> {
-    dir: &'a Path,
+    files: &'a super::Input,
     committed: LogIndex,
     /// The input's archive is read under the rules of the node.
-    archive: Archive<RealDisk>,
+    archive: Archive<BackupDisk>,
     /// The next pieces of its log, one for each entry.
     from_log: VecDeque<Piece>,
 }
@@ -66,7 +66,7 @@ impl Input<'_> {
         let mut keep_filter = KeepFilter::new(Arc::clone(rules));
         let mut pieces = VecDeque::new();
         let mut bytes = 0;
-        log::read_entries(&RealDisk, self.dir, &read_options(), &mut |entry, _| {
+        log::read_entries(&self.files.disk, &self.files.dir, &read_options(), &mut |entry, _| {
             let header = entry.header();
             let span = Span::new(header.base_offset, header.next_offset()).clip(wanted);
             if span.is_empty() || !usable.contains(&header.index) || bytes >= PASS_BYTES_MAX {
@@ -93,7 +93,7 @@ impl Input<'_> {
     }
 }
 
-/// Gives the archive the kept events before `end` that it lacks, as far as `dir` has them up to its `committed` entry. Both must have
+/// Gives the archive the kept events before `end` that it lacks, as far as `files` has them up to its `committed` entry. Both must have
 /// the same history. Returns the number of imported offsets.
 ///
 /// # Errors
@@ -101,11 +101,12 @@ impl Input<'_> {
 pub fn import_archive(
     archive: &mut Archive<RealDisk>,
     end: Offset,
-    dir: &Path,
+    files: &super::Input,
     committed: LogIndex,
 ) -> Result<u64, NodeFailure> {
-    check_origins(&RealDisk, dir, archive.history())?;
-    let of_input = open_archive(RealDisk, dir, Arc::clone(archive.rules()), archive.history())?;
+    check_origins(&files.disk, &files.dir, archive.history())?;
+    let of_input =
+        open_archive(files.disk.clone(), &files.dir, Arc::clone(archive.rules()), archive.history())?;
     if of_input.newest_rules().max(archive.newest_rules()) > archive.rules().index {
         let what = "the node lacks the latest rules; start it, let it catch up, and stop it with SIGTERM";
         return Err(NodeFailure::Damaged(what.to_owned()));
@@ -113,7 +114,7 @@ pub fn import_archive(
 
     // This turns the damaged parts into gaps, so that the import fills them too.
     find_damage(archive)?;
-    let mut input = Input { dir, committed, archive: of_input, from_log: VecDeque::new() };
+    let mut input = Input { files, committed, archive: of_input, from_log: VecDeque::new() };
     let mut count = 0;
     fill_archive(archive, end, |archive, request| {
         let piece = input.read_piece(request)?;

@@ -11,7 +11,7 @@ use std::path::Path;
 use super::copy::read_options;
 use crate::base::ids::LogIndex;
 use crate::entry::{EntryView, HISTORY_SINCE};
-use crate::log::{self, Checkpoint, LogError, RealDisk};
+use crate::log::{self, Checkpoint, Disk, LogError};
 use crate::stream::{Producers, TermStarts};
 
 /// The latest terms of a log, up to a committed entry.
@@ -34,10 +34,10 @@ impl Lineage {
     ///
     /// # Errors
     /// The log is damaged.
-    pub fn read(dir: &Path, committed: LogIndex) -> Result<Self, LogError> {
-        let checkpoints = log::read_checkpoints(&RealDisk, dir, &read_options())?;
+    pub fn read(disk: &impl Disk, dir: &Path, committed: LogIndex) -> Result<Self, LogError> {
+        let checkpoints = log::read_checkpoints(disk, dir, &read_options())?;
         let mut lineage = checkpoints.last().map(Self::of_checkpoint).unwrap_or_default();
-        log::read_entries(&RealDisk, dir, &read_options(), &mut |entry, _| {
+        log::read_entries_from(disk, dir, &read_options(), lineage.last_index.next(), &mut |entry, _| {
             if (lineage.last_index.next()..=committed).contains(&entry.header().index) {
                 lineage.add_entry(entry);
             }

@@ -1,39 +1,57 @@
-//! Backups and restores. [`create`] and [`update`] copy a running cluster; [`plan_restore`] and [`restore`] make a new cluster of a copy.
+//! Backups and restores. [`back_up`] copies a running cluster; [`plan_restore`] and [`restore`] make a new cluster of a copy.
 //!
-//! A backup is a data directory that belongs to no node. So `tercet log` reads it, and a restore also accepts the directory of a stopped
-//! node. The functions here return data, and print nothing. When one succeeds, all its changes are on the disk.
+//! A backup consists of *objects*, which never change, and one small *manifest*, which is written last (decision 0015). Both are in a
+//! [`Store`]: a directory, or a bucket. [`BackupDisk`] shows them as the files of a data directory that belongs to no node. So the same code
+//! reads a backup, the directory of a stopped node, and a backup of release 0.5 or earlier.
+//!
+//! The functions here return data, and print nothing. When one succeeds, all its changes are durable.
 
 mod archive;
+mod claim;
 mod copy;
 mod create;
+mod directory;
+mod disk;
+mod downloads;
 mod error;
-mod files;
 mod history;
 mod import;
+mod input;
 mod lineage;
+mod log_parts;
+mod manifest;
+mod old;
 mod options;
 mod owner;
 mod plan;
 mod point;
 mod previous;
+mod released;
 mod restore;
 mod rules;
 mod service_needs;
-mod update;
+mod store;
+mod target;
+mod tree;
+mod uploads;
 
 pub use self::archive::{
     ArchiveNeeds, check_origins, fill_archive, find_damage, gaps_before, open_archive, visit_archive,
     write_backup_rules,
 };
 pub use self::copy::{LogCopy, read_options};
-pub use self::create::{Backup, Progress, Source, create, read_checkpoint, update};
+pub use self::create::{Backup, Progress, Source, back_up, read_checkpoint};
+pub use self::directory::DirectoryStore;
+pub use self::disk::BackupDisk;
 pub use self::error::BackupError;
-pub use self::files::find_backup;
 pub use self::import::import_archive;
+pub use self::input::Input;
 pub use self::lineage::Lineage;
+pub use self::manifest::{LAYOUTS, MANIFEST_NAME, Manifest};
 pub use self::options::RestoreOptions;
 pub use self::plan::{RestorePlan, plan_restore};
 pub use self::point::{NoPoint, Point, PointSearch, Until};
-pub use self::previous::PreviousBackup;
 pub use self::restore::{NewNode, Restored, restore, restore_to};
 pub use self::rules::RulesPlan;
+pub use self::store::{Listed, Listing, Store, StoreError, Tag, Versioned};
+pub use self::target::Mode;

@@ -7,7 +7,8 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::files::log_of;
+use super::directory::log_of;
+use super::manifest::MANIFEST_NAME;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, LOCK_NAME};
 
 /// The parents of a data directory that a restore will create.
@@ -19,7 +20,9 @@ pub(super) fn list_missing_parents(data_dir: &Path) -> Vec<PathBuf> {
 /// Gives a data directory that belongs to root to the owner of the input.
 pub(super) fn copy_owner(input: &Path, data_dir: &Path, new_parents: &[PathBuf]) -> io::Result<()> {
     // Root may have made the directory of the input, but not its files.
-    let owner = input.join(IDENTITY_NAME).metadata()?;
+    let files = [input.join(IDENTITY_NAME), input.join(MANIFEST_NAME), input.with_file_name(MANIFEST_NAME)];
+    // A bucket has no owner on this machine.
+    let Some(owner) = files.iter().find_map(|file| file.metadata().ok()) else { return Ok(()) };
     // User 0 is root. A directory that already belongs to another user keeps its owner.
     if !rustix::process::geteuid().is_root() || data_dir.metadata()?.uid() != 0 || owner.uid() == 0 {
         return Ok(());

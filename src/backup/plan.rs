@@ -313,6 +313,9 @@ fn read_input<D: Disk>(disk: &D, dir: &Path, until: Until) -> Result<(Found, Inp
                 intact.header.index
             )));
         }
+        (Err(damage @ LogError::Corrupt(_)), None) => {
+            return Err(NodeFailure::Damaged(format!("{damage}. Use another copy")));
+        }
         (Err(error), _) => return Err(explain(error)),
     };
     Ok((search.finish().map_err(|why| unusable(&why.to_string()))?, read))

@@ -6,9 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::archive::{fill_archive, open_archive};
-use super::copy::{LogCopy, read_options};
+use super::copy::{LogCopy, read_options, remove_copy};
+use super::directory::{check_unowned, log_of};
+use super::disk::BackupDisk;
 use super::error::BackupError;
-use super::files::{check_unowned, log_of};
 use super::owner::{copy_owner, list_missing_parents};
 use super::plan::RestorePlan;
 use crate::base::ids::{Incarnation, NodeId, Term};
@@ -43,7 +44,7 @@ pub struct NewNode<'a, D> {
 ///
 /// # Errors
 /// The data directory is not empty, or is inside the input; or the disk fails.
-pub fn restore(plan: &mut RestorePlan<RealDisk>, settings: &Settings) -> Result<Restored, BackupError> {
+pub fn restore(plan: &mut RestorePlan<BackupDisk>, settings: &Settings) -> Result<Restored, BackupError> {
     let dir = &settings.data_dir;
     check_unowned(dir)?;
     // The nearest directory that exists tells where the new one will be.
@@ -65,7 +66,13 @@ pub fn restore(plan: &mut RestorePlan<RealDisk>, settings: &Settings) -> Result<
         incarnation: random_incarnation()?,
     };
     let new_parents = list_missing_parents(dir);
-    let restored = restore_to(plan, &node)?;
+    let restored = restore_to(plan, &node).map_err(|error| {
+        // The input can be another one when the command is repeated. If the removal fails, the first error is still the cause.
+        if Identity::read(&RealDisk, dir).is_ok_and(|identity| identity.incarnation == node.incarnation) {
+            let _ = remove_copy(dir);
+        }
+        plan.disk.check().map_or_else(BackupError::from, |()| error.into())
+    })?;
     copy_owner(&plan.dir, dir, &new_parents).map_err(|error| {
         let advice = "give it to the node's user with `chown -R`";
         BackupError::Failed(format!(
@@ -81,7 +88,7 @@ pub fn restore(plan: &mut RestorePlan<RealDisk>, settings: &Settings) -> Result<
 /// # Errors
 /// The data directory is not empty, or the disk fails.
 pub fn restore_to<D: Disk + Clone>(
-    plan: &mut RestorePlan<D>,
+    plan: &mut RestorePlan<impl Disk>,
     node: &NewNode<'_, D>,
 ) -> Result<Restored, NodeFailure> {
     let NewNode { ref disk, dir, node_id, incarnation, .. } = *node;
@@ -142,7 +149,7 @@ fn remove_files(disk: &impl Disk, dir: &Path) -> Result<(), DiskError> {
 
 /// Formats the new directory, copies the entries up to the point, and appends the new cluster's first configuration.
 fn copy_entries<D: Disk + Clone>(
-    plan: &mut RestorePlan<D>,
+    plan: &mut RestorePlan<impl Disk>,
     node: &NewNode<'_, D>,
     identity: Identity,
 ) -> Result<LogCopy<D>, NodeFailure> {
@@ -153,7 +160,7 @@ fn copy_entries<D: Disk + Clone>(
             Some(copy) => copy,
             None => {
                 let checkpoint = plan.checkpoint.take();
-                copy.insert(LogCopy::create_as(
+                copy.insert(LogCopy::create(
                     node.disk.clone(),
                     node.dir,
                     identity,
@@ -187,7 +194,7 @@ fn copy_entries<D: Disk + Clone>(
 
 /// Copies the kept events from before the log's start.
 fn copy_archive<D: Disk + Clone>(
-    plan: &mut RestorePlan<D>,
+    plan: &mut RestorePlan<impl Disk>,
     node: &NewNode<'_, D>,
 ) -> Result<(), NodeFailure> {
     let Some(input) = &mut plan.archive else { return Ok(()) };
@@ -205,18 +212,19 @@ fn copy_archive<D: Disk + Clone>(
 mod tests {
     use std::path::Path;
 
-    use super::{BackupError, LogCopy, Restored, restore};
+    use super::{BackupDisk, BackupError, LogCopy, Restored, read_options, restore};
     use crate::backup::copy::remove_copy;
     use crate::backup::options::RestoreOptions;
     use crate::backup::plan::plan_restore;
-    use crate::base::ids::{NodeId, Term};
+    use crate::base::ids::{Incarnation, NodeId, Term};
     use crate::config::{NodeAddresses, Settings};
     use crate::entry::{SealContext, encode_configuration};
     use crate::log::hard_state::HardStateFile;
     use crate::log::layout::HARD_STATE_NAME;
-    use crate::log::{Disk, RealDisk, StoredHardState};
+    use crate::log::{Disk, Identity, RealDisk, StoredHardState};
+    use crate::node::NO_NODE;
 
-    /// Settings with `dir/new` as data directory, and a backup of two entries that only lacks its end.
+    /// Settings with `dir/new` as data directory, and a backup of release 0.5 with two entries that only lacks its end.
     fn unfinished_backup(dir: &Path, name: &str) -> (Settings, LogCopy) {
         let at = "127.0.0.1:9001".parse::<crate::base::address::Address>().unwrap();
         let own = NodeAddresses { id: NodeId(1), client: at.clone(), peer: at };
@@ -233,8 +241,10 @@ mod tests {
             timestamp_unix_ns: header.timestamp_unix_ns,
         };
         let second = encode_configuration(&context, &configuration).unwrap();
+        let identity =
+            Identity { cluster_id: settings.cluster_id(), node_id: NO_NODE, incarnation: Incarnation(1) };
         let mut copy =
-            LogCopy::create(RealDisk, &dir.join(name), settings.cluster_id(), &first, None).unwrap();
+            LogCopy::create(RealDisk, &dir.join(name), identity, read_options(), &first, None).unwrap();
         copy.append(first).unwrap();
         copy.append(second).unwrap();
         copy.flush().unwrap();
@@ -243,7 +253,7 @@ mod tests {
 
     fn run(settings: &Settings, input: &Path) -> Result<Restored, BackupError> {
         let wanted = settings.first_configuration(settings.cluster_id());
-        restore(&mut plan_restore(&RealDisk, input, wanted, &RestoreOptions::default())?, settings)
+        restore(&mut plan_restore(&BackupDisk::Real, input, wanted, &RestoreOptions::default())?, settings)
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod commands;
 mod events;
 mod health;
 pub mod local;
+mod s3;
 mod terminal;
 mod web;
 

@@ -59,7 +59,10 @@ impl AttributeFilter {
 
     fn has_value(&self, wanted: &[u8]) -> bool {
         let wanted = find_compared(&self.name, wanted);
-        self.values().any(|value| value == wanted)
+        // Some tools show trace ids in upper case.
+        let ignores_case = &*self.name == TRACEPARENT_ATTRIBUTE;
+        self.values()
+            .any(|value| if ignores_case { value.eq_ignore_ascii_case(wanted) } else { value == wanted })
     }
 
     /// The key of all selected events, if they have the same one.

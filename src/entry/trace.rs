@@ -31,14 +31,23 @@ impl Trace {
         Some(Self { parent, state: attributes.get(TRACESTATE_ATTRIBUTE).map(<[u8]>::to_vec) })
     }
 
-    /// Adds the trace, unless the event has its own, or is near a limit.
+    /// The forms to try for many events that have one limit together: the whole trace, and then only its `traceparent`.
+    pub fn list_forms(&self) -> impl Iterator<Item = Self> {
+        let short = self.state.as_ref().map(|_| Self { parent: self.parent.clone(), state: None });
+        std::iter::once(self.clone()).chain(short)
+    }
+
+    /// Adds what the event lacks, unless it belongs to another trace, or is near a limit.
     pub fn add_to<'a>(&'a self, attributes: &mut Vec<(&'a str, &'a [u8])>) {
-        let has = |wanted: &str| attributes.iter().any(|(name, _)| *name == wanted);
-        if has(TRACEPARENT_ATTRIBUTE) {
+        let find =
+            |wanted: &str| attributes.iter().find(|(name, _)| *name == wanted).map(|(_, value)| *value);
+        let own = find(TRACEPARENT_ATTRIBUTE);
+        if own.is_some_and(|own| find_trace_id(own) != find_trace_id(&self.parent)) {
             return;
         }
-        let state = self.state.as_deref().filter(|_| !has(TRACESTATE_ATTRIBUTE));
-        let wanted = [(TRACEPARENT_ATTRIBUTE, Some(&*self.parent)), (TRACESTATE_ATTRIBUTE, state)];
+        let parent = own.is_none().then_some(&*self.parent);
+        let state = self.state.as_deref().filter(|_| find(TRACESTATE_ATTRIBUTE).is_none());
+        let wanted = [(TRACEPARENT_ATTRIBUTE, parent), (TRACESTATE_ATTRIBUTE, state)];
         for attribute in wanted.into_iter().filter_map(|(name, value)| Some((name, value?))) {
             attributes.push(attribute);
             let fits = attributes.len() + FREE_COUNT <= ATTRIBUTES_COUNT_MAX
@@ -66,6 +75,7 @@ mod tests {
     fn own_attributes_and_limits_come_first() {
         assert_eq!(list_added(&[("key", b"1")], 1), ["traceparent", "tracestate"]);
         assert_eq!(list_added(&[("traceparent", b"own")], 1), [""; 0]);
+        assert_eq!(list_added(&[("traceparent", b"p")], 1), ["tracestate"]);
         assert_eq!(list_added(&[("tracestate", b"own")], 1), ["traceparent"]);
         assert_eq!(list_added(&[], 30_000), ["traceparent"]);
         assert_eq!(list_added(&[("a", &b""[..]); 55], 1), ["traceparent"]);

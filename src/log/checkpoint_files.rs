@@ -13,7 +13,7 @@ pub(super) const CHECKPOINT_TEMPORARY: &str = "checkpoint.tmp";
 /// A replaced checkpoint whose file the next one will use.
 pub(super) const CHECKPOINT_FREE: &str = "checkpoint.free";
 
-pub(super) fn checkpoint_name(number: u64) -> &'static str {
+pub fn checkpoint_name(number: u64) -> &'static str {
     if number.is_multiple_of(2) { "checkpoint-0" } else { "checkpoint-1" }
 }
 

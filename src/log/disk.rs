@@ -32,6 +32,8 @@ pub enum DiskErrorKind {
     NotADirectory,
     /// A directory or a special file has the name of a regular file.
     SpecialFile,
+    /// The store of a backup has failed.
+    Unreachable,
     /// Any other error, including a failing device.
     Io,
 }
@@ -39,7 +41,7 @@ pub enum DiskErrorKind {
 impl DiskErrorKind {
     /// Whether the system refused the call although the disk works. A later retry may succeed.
     pub const fn is_refusal(self) -> bool {
-        matches!(self, Self::Full | Self::TooManyOpenFiles | Self::PermissionDenied)
+        matches!(self, Self::Full | Self::TooManyOpenFiles | Self::PermissionDenied | Self::Unreachable)
     }
 
     /// Short text for messages.
@@ -119,6 +121,7 @@ impl DiskError {
         match self.source.kind() {
             // Errors of the system have a number. `RealDisk::open` makes this error itself.
             io::ErrorKind::InvalidInput if self.source.raw_os_error().is_none() => DiskErrorKind::SpecialFile,
+            io::ErrorKind::NotConnected if self.source.raw_os_error().is_none() => DiskErrorKind::Unreachable,
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskErrorKind::Full,
             io::ErrorKind::PermissionDenied => DiskErrorKind::PermissionDenied,
             io::ErrorKind::ReadOnlyFilesystem => DiskErrorKind::ReadOnly,

@@ -160,6 +160,14 @@ impl StoredHardState {
         self.encode_as(number, HARD_STATE_VERSION).to_vec()
     }
 
+    /// A whole file with this state in both slots.
+    pub fn encode_file(&self) -> Vec<u8> {
+        let mut bytes = self.encode(NUMBERS_PER_WRITE);
+        bytes.resize(BLOCK_BYTES as usize, 0);
+        bytes.extend(self.encode(NUMBERS_PER_WRITE - 1));
+        bytes
+    }
+
     fn encode_as(&self, number: u64, version: u32) -> [u8; SLOT_BYTES] {
         assert!(self.pins.len() <= NODES_MAX, "at most {NODES_MAX} pins");
         let unconfirmed = self.unconfirmed_tail.unwrap_or(EntryId::ZERO);

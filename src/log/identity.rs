@@ -162,7 +162,7 @@ pub fn format<D: Disk>(
 }
 
 /// Creates the data directory and its parents. Each new name needs a sync of the directory that contains it.
-fn create_durably<D: Disk>(disk: &D, data_dir: &Path) -> Result<(), DiskError> {
+pub fn create_durably<D: Disk>(disk: &D, data_dir: &Path) -> Result<(), DiskError> {
     let mut parents = Vec::new();
     for dir in data_dir.ancestors() {
         if dir.as_os_str().is_empty() || disk.exists(dir)? {

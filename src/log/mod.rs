@@ -72,13 +72,14 @@ mod zeros;
 
 pub use addresses::{Hosts, KnownAddresses};
 pub use checkpoint::{Checkpoint, CheckpointError, CheckpointRequest, StoredCheckpoint};
+pub use checkpoint_files::checkpoint_name;
 pub use damage::{LostRun, lost_runs};
 pub use disk::{Directory, Disk, DiskError, DiskErrorKind, DiskFile, Lock, Mapping};
 pub use disk_progress::DiskProgress;
 pub use error::{Corruption, IdentityError, LogError, REPLACE_NODE};
 pub use hard_state::{Pin, StoredHardState};
 pub use hot_tail::HotTail;
-pub use identity::{FORMAT_VERSION, FormatError, Identity, LOST_AND_FOUND, format};
+pub use identity::{FORMAT_VERSION, FormatError, Identity, LOST_AND_FOUND, create_durably, format};
 pub use key_hasher::HashedPart;
 pub use keys::{FilterDraft, FilterName, KEYS_NAME, KeyFilters, KeyHash, KeyPart, Verdict};
 pub use mapped_tail::MAPPED_TAIL_SINCE;
@@ -102,7 +103,7 @@ pub use topics::{
 };
 pub use verify::{
     ChainedId, SegmentReport, VerifyReport, find_last_row, read_checkpoints, read_configuration,
-    read_entries, read_first_offset, read_last_entry, verify,
+    read_entries, read_entries_from, read_first_offset, read_last_entry, verify,
 };
 pub use watermark::IDLE_WATERMARK_NS;
 pub use zeros::PREPARE_SLICE_BYTES;

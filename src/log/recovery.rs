@@ -87,6 +87,8 @@ pub struct RecoveryReport {
 pub(super) enum Depth {
     /// Everything after the newest checkpoint, and at least this many bytes. Of the other segments only the headers.
     FromCheckpoint(u64),
+    /// The segments from the one with this entry on. Without a checkpoint, all of them.
+    From(LogIndex),
     All,
 }
 
@@ -187,17 +189,20 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
         // `behind` is the checkpoint after which the replay begins. `least` is how many bytes are verified even if the replay needs fewer.
         let (behind, least) = match depth {
             Depth::FromCheckpoint(bytes) => (checkpoint, bytes),
-            Depth::All => (None, u64::MAX),
+            Depth::From(_) | Depth::All => (None, u64::MAX),
         };
         if let Some(stored) = behind {
             visitor.checkpoint(stored);
         }
         // If the checkpoint is ahead, it does not contain the terms of the entries, so all of them are read.
         let shown_after = behind.map_or(LogIndex::ZERO, |stored| stored.guaranteed_tail().id.index);
-        let from = behind.map_or(0, |stored| match stored.is_ahead {
-            true => 0,
-            false => first_to_read(live, shown_after, least),
-        });
+        let from = match (depth, behind) {
+            (Depth::From(first), _) if checkpoint.is_some() && first > LogIndex::ZERO => {
+                first_to_read(live, first.prev(), 0)
+            }
+            (_, Some(stored)) if !stored.is_ahead => first_to_read(live, shown_after, least),
+            _ => 0,
+        };
         let mapped = self.read_mapped_tail()?;
         let mut walk = Walk::new(checkpoint, behind.is_some(), report, commit_hint, visitor);
         walk.mapped = mapped_tail::parse_entries(mapped.as_deref().unwrap_or_default());
@@ -308,6 +313,8 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
         report: &mut RecoveryReport,
     ) -> Result<Live<D::File>, LogError> {
         let file = self.disk.open(&path, self.repair)?;
+        // In a backup, this is the address of the object.
+        let path = file.path().to_owned();
         // The first bytes of three blocks: the header and the two watermark slots.
         let mut head = [[0; 96]; 3];
         for (block, bytes) in head.iter_mut().enumerate() {

@@ -191,9 +191,23 @@ pub fn read_entries<D: Disk>(
     options: &LogOptions,
     visitor: &mut dyn FnMut(&EntryView<'_>, LogIndex),
 ) -> Result<(), LogError> {
+    read_entries_from(disk, data_dir, options, LogIndex::ZERO, visitor)
+}
+
+/// As [`read_entries`], but it may skip segments that end before `first`.
+///
+/// # Errors
+/// As for [`read_entries`].
+pub fn read_entries_from<D: Disk>(
+    disk: &D,
+    data_dir: &Path,
+    options: &LogOptions,
+    first: LogIndex,
+    visitor: &mut dyn FnMut(&EntryView<'_>, LogIndex),
+) -> Result<(), LogError> {
     let identity = Identity::read(disk, data_dir)?;
     let log_directory = LogDirectory::new(disk, data_dir, options, identity.cluster_id);
-    log_directory.survey(Depth::All, &mut EntriesOnly(visitor)).map(drop)
+    log_directory.survey(Depth::From(first), &mut EntriesOnly(visitor)).map(drop)
 }
 
 /// The intact checkpoints of a stopped node, the older one first.

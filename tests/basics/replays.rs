@@ -443,7 +443,7 @@ fn bad_ranges_and_sources_are_errors() {
         assert!(error.to_string().ends_with(text), "{error}");
     }
 
-    let files = fs::read_dir(group_dir(&backup, GROUP)).unwrap().map(|file| file.unwrap().path());
+    let files = fs::read_dir(backup.join("objects")).unwrap().map(|file| file.unwrap().path());
     let segment = files.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap();
     let mut bytes = fs::read(&segment).unwrap();
     let at = bytes.windows(9).position(|bytes| bytes == b"a 1 1 p 1").unwrap();

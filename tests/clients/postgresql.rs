@@ -144,7 +144,10 @@ mod deep {
         let cluster = TestCluster::start(1);
         let database = Database::create();
         let running = start_program(&cluster, &database);
-        pay(&cluster, 10, "");
+        // No index has room for this name.
+        let name =
+            String::from_iter((0..1000).map(|number| format!("{:x}", tercet::base::checksum::mix64(number))));
+        pay(&cluster, 10, &format!("{{\"customer\":\"{name}\",\"cents\":1}}\n"));
         expect_cents(&cluster, &database, 10);
         database.query(
             "CREATE TABLE old_totals AS TABLE totals; CREATE TABLE old_offsets AS TABLE tercet_offsets",

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use crate::backup::MANIFEST_NAME;
 use crate::base::text::shown;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output::print_stderr;
@@ -60,7 +61,7 @@ pub fn explain_bad_dir_name(dir: &Path) -> Option<String> {
     let has_host = first.split_once(':').is_some_and(|(host, path)| !is_time_of_day(host, path));
     if text.contains("://") || text.starts_with(r"\\") || has_host {
         return Some(format!(
-            "'{text}' is not on this machine; use a local or mounted directory, and copy it with another program. For a local name \
+            "'{text}' is not on this machine; use a local or mounted directory, or for a backup also s3://BUCKET/PATH. For a local name \
              with a colon, begin with ./"
         ));
     }
@@ -77,11 +78,12 @@ fn is_time_of_day(before: &str, after: &str) -> bool {
     has_hours && has_minutes && !has_host_name
 }
 
-/// Refuses a directory name that is probably a mistake. An existing data directory or backup has an identity file, and stays usable under
-/// any name.
+/// Refuses a directory name that is probably a mistake. An existing data directory or backup stays usable under any name.
 pub fn check_new_dir(dir: &Path) -> Result<(), Failure> {
     match explain_bad_dir_name(dir) {
-        Some(mistake) if !dir.join(IDENTITY_NAME).exists() => return Err(Failure::usage(mistake)),
+        Some(mistake) if ![IDENTITY_NAME, MANIFEST_NAME].iter().any(|name| dir.join(name).exists()) => {
+            return Err(Failure::usage(mistake));
+        }
         None if could_be_elsewhere(dir) => print_stderr(format_args!(
             "warning: '{}' is below the current directory; if you mean that, begin it with ./",
             dir.display()

@@ -3,29 +3,34 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use serde_json::json;
 
 use crate::Cluster;
-use crate::backup::{self, Backup, BackupError, Progress, RestorePlan, Restored, RulesPlan, Source, Until};
+use crate::backup::{
+    self, Backup, BackupDisk, BackupError, DirectoryStore, Mode, Progress, RestorePlan, Restored, RulesPlan,
+    Source, Until,
+};
 use crate::base::document::Document;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::shell_word;
 use crate::base::text::shown;
-use crate::base::units::{counted, days_text};
+use crate::base::units::{counted, days_text, show_bytes};
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::node::{NodeOptions, check_new_dir, explain_bad_dir_name};
 use crate::cli::args::parse_timeout;
 use crate::cli::events::place::parse_time;
 use crate::cli::health::checksum_text;
+use crate::cli::s3;
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output::{self, print_stderr};
 use crate::config::Settings;
 use crate::entry::{DEAD_LETTERS_PATTERN, FOREVER_NS, is_keep_pattern};
-use crate::log::RealDisk;
 
 #[derive(Args)]
 pub struct BackupOptions {
@@ -34,16 +39,16 @@ pub struct BackupOptions {
     pub servers: String,
     #[command(flatten)]
     pub tls: TlsOptions,
-    /// New or empty directory for the copy
-    #[arg(long, required_unless_present_any = ["update", "prune"])]
+    /// Make a new backup in this new or empty directory, or at s3://BUCKET/PATH
+    #[arg(long, value_name = "ADDRESS", required_unless_present_any = ["update", "prune"])]
     pub output: Option<PathBuf>,
-    /// Replace the backup in this directory. Of the archive, it copies only what is new. The old backup stays valid until then
-    #[arg(long, value_name = "DIR", conflicts_with = "output")]
+    /// Copy what is new into this backup, which stays valid meanwhile. At s3://BUCKET/PATH, this also makes the first backup
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "output")]
     pub update: Option<PathBuf>,
-    /// After the update, delete the previous backups in DIR. An update keeps one if a rule for kept topics was stopped or shortened
+    /// After the update, delete the previous backups. An update keeps one if a rule for kept topics was stopped or shortened
     #[arg(long, requires = "update", conflicts_with = "output")]
     pub prune: bool,
-    /// Give up if no node answers for this long
+    /// Give up if no node, or the server for S3, answers for this long
     #[arg(long, default_value = "30s", value_parser = parse_timeout)]
     pub timeout: Duration,
     /// Print one JSON object
@@ -53,7 +58,7 @@ pub struct BackupOptions {
 
 #[derive(Args)]
 pub struct RestoreOptions {
-    /// Directory of the backup. If a majority of the nodes is lost: the data directory of a stopped node or standby node
+    /// The backup: a directory or s3://BUCKET/PATH. If a majority of the nodes is lost: the data directory of a stopped node or standby node
     #[arg(long)]
     pub input: PathBuf,
     /// End the log with the entry of this offset, or with the last one up to this time. `tercet log verify` prints the oldest possible point
@@ -107,58 +112,89 @@ const SERVICE_SETTINGS: &str = "/etc/tercet";
 
 pub fn run_backup(options: &BackupOptions) -> Outcome {
     let dir = options.output.as_ref().or(options.update.as_ref()).expect("one is required");
-    check_new_dir(dir)?;
+    let (store, update) = if s3::is_address(dir) {
+        (s3::connect(dir, options.timeout)?, Mode::CreateOrUpdate)
+    } else {
+        check_new_dir(dir)?;
+        (Arc::new(DirectoryStore::for_writing(dir)?) as _, Mode::Update)
+    };
+    let mode = if options.update.is_some() { update } else { Mode::Create };
     let interrupt = Interrupt::install(GRACE)?;
     let cluster = &connect::cluster(&options.servers, &options.tls, "tercet backup", options.timeout)?;
-    let mut reported = Instant::now();
+    let mut display = ProgressDisplay::new();
     let on_progress = &mut |progress| {
-        if matches!(progress, Progress::Restart) || reported.elapsed() >= PROGRESS_INTERVAL {
-            reported = Instant::now();
-            print_stderr(describe_progress(progress));
-        }
+        display.show(progress);
         if interrupt.is_set() { Err(BackupError::Interrupted) } else { Ok(()) }
     };
-    let source = Source { cluster, on_progress };
-    let backup = match options.update {
-        Some(_) => backup::update(source, dir, options.prune)?,
-        None => backup::create(source, dir)?,
-    };
-    print_notes(&backup);
+    let backup = backup::back_up(Source { cluster, on_progress }, store, mode, options.prune)?;
+    drop(display);
+    print_notes(&backup, options.prune);
     warn_of_missing_lists(cluster, backup.lists_start);
 
     let index = backup.last.index;
     let last_offset = backup.last.next_offset().prev();
     if options.json {
-        let kept = backup.previous.iter().filter(|previous| !previous.is_deleted);
+        let kept = backup.previous.iter().filter(|_| !options.prune);
         output::print_json(&json!({
             "commit_index": index.0,
             "last_offset": last_offset.0,
             "log_checksum": checksum_text(backup.last.chain()),
             "bytes": backup.bytes,
-            "previous_backups": Vec::from_iter(kept.map(|previous| previous.dir.display().to_string())),
+            "previous_backups": Vec::from_iter(kept.map(|previous| previous.display().to_string())),
         }))?;
     } else {
         output::print_stdout(format_args!(
-            "copied the log up to index {index} (offset {last_offset}) to {}\n",
-            dir.display()
+            "copied the log up to index {index} (offset {last_offset}) to {}; {} were new\n",
+            dir.display(),
+            show_bytes(backup.bytes)
         ))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn describe_progress(progress: Progress) -> String {
-    match progress {
-        Progress::Log { copied, end } => format!("copied up to index {copied} of {end}"),
-        Progress::Archive { copied, end } => format!("copied the archive up to offset {copied} of {end}"),
-        Progress::Restart => {
-            "retention has deleted entries that were not copied yet; starting again".to_owned()
+/// A bar on a terminal, and a line from time to time elsewhere.
+struct ProgressDisplay {
+    bar: ProgressBar,
+    last_line: Instant,
+}
+
+impl ProgressDisplay {
+    fn new() -> Self {
+        let style = ProgressStyle::with_template("copying the {msg} {wide_bar} {percent}%");
+        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr())
+            .with_style(style.expect("the template is valid"))
+            .with_finish(ProgressFinish::AndClear);
+        Self { bar, last_line: Instant::now() }
+    }
+
+    fn show(&mut self, progress: Progress) {
+        let (part, unit, first, copied, end) = match progress {
+            Progress::Log { first, copied, end } => ("log", "index", first.0, copied.0, end.0),
+            Progress::Archive { first, copied, end } => ("archive", "offset", first.0, copied.0, end.0),
+            Progress::Restart => {
+                let line = "retention has deleted entries that were not copied yet; starting again";
+                return self.bar.suspend(|| print_stderr(line));
+            }
+        };
+        if !self.bar.is_hidden() {
+            self.bar.update(|state| {
+                state.set_len(end.saturating_sub(first));
+                state.set_pos(copied.saturating_sub(first));
+            });
+            self.bar.set_message(part);
+        } else if self.last_line.elapsed() >= PROGRESS_INTERVAL {
+            self.last_line = Instant::now();
+            print_stderr(format_args!("copied the {part} up to {unit} {copied} of {end}"));
         }
     }
 }
 
-fn print_notes(backup: &Backup) {
-    for damage in &backup.repaired {
-        print_stderr(format_args!("warning: in the old backup, {damage}; they were copied again"));
+fn print_notes(backup: &Backup, has_pruned: bool) {
+    if let [first, more @ ..] = &backup.repaired[..] {
+        let more = if more.is_empty() { String::new() } else { format!(" (and {} more)", more.len()) };
+        print_stderr(format_args!(
+            "warning: in the old backup, {first}{more}; the new one is complete. Check the storage"
+        ));
     }
     if backup.has_erased_events {
         print_stderr(
@@ -166,14 +202,10 @@ fn print_notes(backup: &Backup) {
         );
     }
     for previous in &backup.previous {
-        let dir = previous.dir.display();
-        print_stderr(match (previous.is_deleted, &previous.target) {
-            (true, Some(target)) => format!(
-                "warning: deleted the link {dir}, but {} stays, and can hold erased events",
-                target.display()
-            ),
-            (true, None) => format!("deleted the previous backup {dir}"),
-            (false, _) => format!(
+        let dir = previous.display();
+        print_stderr(match has_pruned {
+            true => format!("deleted the previous backup {dir}"),
+            false => format!(
                 "warning: the previous backup stays in {dir}. It can have the last copy of events, because a rule was stopped or \
                  shortened, events were given up, or its history could not be checked. It can also hold erased events. To delete that \
                  backup, add --prune"
@@ -206,7 +238,9 @@ fn warn_of_missing_lists(cluster: &Cluster, first_known: Offset) {
 pub fn run_restore(options: &RestoreOptions) -> Outcome {
     let settings = crate::cli::args::node::settings(&options.node)?;
     check_new_dir(&settings.data_dir)?;
-    if let Some(mistake) = explain_bad_dir_name(&options.input).filter(|_| !options.input.exists()) {
+    if let Some(mistake) = explain_bad_dir_name(&options.input)
+        .filter(|_| !options.input.exists() && !s3::is_address(&options.input))
+    {
         return Err(Failure::usage(mistake));
     }
     let choices = backup::RestoreOptions {
@@ -221,7 +255,10 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
         version_max: settings.cluster_version_max,
     };
     let wanted = settings.first_configuration(settings.cluster_id());
-    let mut plan = backup::plan_restore(&RealDisk, &backup::find_backup(&options.input), wanted, &choices)?;
+    let input = s3::open_input(&options.input)?;
+    let plan = backup::plan_restore(&input.disk, &input.dir, wanted, &choices);
+    input.disk.check()?;
+    let mut plan = plan?;
     let wait = plan.wait_for_clock(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64)?;
     if !wait.is_zero() {
         print_stderr(format_args!(
@@ -248,7 +285,7 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
 }
 
 /// The lines of the plan about the end of the log, and the members.
-fn describe_log(plan: &RestorePlan<RealDisk>, options: &RestoreOptions) -> Vec<String> {
+fn describe_log(plan: &RestorePlan<BackupDisk>, options: &RestoreOptions) -> Vec<String> {
     let input = options.input.display();
     let last = plan.last;
     let mut lines = vec![match plan.left_out {
@@ -361,7 +398,7 @@ fn find_service_uid() -> Option<u32> {
 }
 
 fn print_result(
-    plan: &RestorePlan<RealDisk>,
+    plan: &RestorePlan<BackupDisk>,
     restored: Restored,
     settings: &Settings,
     is_json: bool,

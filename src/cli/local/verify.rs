@@ -5,11 +5,11 @@
 
 use std::path::Path;
 
-use crate::backup::read_options;
+use crate::backup::{Input, StoreError, read_options};
 use crate::base::ids::LogIndex;
 use crate::cli::terminal::exit::{CORRUPT, Failure};
 use crate::entry::EntryView;
-use crate::log::{DiskErrorKind, IdentityError, LogError, RealDisk, VerifyReport};
+use crate::log::{DiskErrorKind, IdentityError, LogError, VerifyReport};
 use crate::node::NodeFailure;
 
 /// Damage that a check found.
@@ -19,11 +19,14 @@ pub enum CheckError {
     Log(LogError),
     /// The checksums are right, but an entry has invalid contents.
     Contents { index: LogIndex, what: String },
+    /// The backup could not be read, so nothing is known of it.
+    Store(StoreError),
 }
 
 impl CheckError {
     pub fn into_failure(self, data_dir: &Path) -> Failure {
         match self {
+            Self::Store(error) => error.into(),
             Self::Contents { index, what } => {
                 Failure::new(CORRUPT, format!("{}: entry {index}: {what}", data_dir.display()))
             }
@@ -41,7 +44,7 @@ impl CheckError {
 /// Verifies a directory and the contents of all its entries. `visitor` gets each entry and the commit hint, a lower
 /// bound of the commit index.
 pub fn check(
-    data_dir: &Path,
+    input: &Input,
     visitor: &mut dyn FnMut(&EntryView<'_>, LogIndex),
 ) -> Result<VerifyReport, CheckError> {
     let mut first_invalid = None;
@@ -54,8 +57,9 @@ pub fn check(
         }
         visitor(entry, hint);
     };
-    let report = crate::log::verify(&RealDisk, data_dir, &read_options(), &mut check_entry)
-        .map_err(CheckError::Log)?;
+    let verified = crate::log::verify(&input.disk, &input.dir, &read_options(), &mut check_entry);
+    input.disk.check().map_err(CheckError::Store)?;
+    let report = verified.map_err(CheckError::Log)?;
     match first_invalid {
         Some(error) => Err(error),
         None => Ok(report),

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use super::output::print_stderr;
 use crate::ErrorKind;
-use crate::backup::BackupError;
+use crate::backup::{BackupError, StoreError};
 use crate::base::text::shown;
 
 pub const FAILED: u8 = 1;
@@ -103,10 +103,23 @@ impl From<BackupError> for Failure {
         match error {
             BackupError::Cluster(error) => error.into(),
             BackupError::Files(error) => error.into(),
+            BackupError::Store(error) => error.into(),
             BackupError::BadDirectory(_) => Self::usage(error),
             BackupError::Failed(_) => Self::new(FAILED, error),
             BackupError::Interrupted => Self::new(INTERRUPTED, error),
         }
+    }
+}
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        let code = match error {
+            StoreError::Unusable(_) => USAGE,
+            StoreError::Unavailable(_) => UNAVAILABLE,
+            StoreError::Damaged(_) => CORRUPT,
+            StoreError::Failed(_) => FAILED,
+        };
+        Self::new(code, error)
     }
 }
 

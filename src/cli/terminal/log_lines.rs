@@ -20,7 +20,6 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
-use tracing_subscriber::util::SubscriberInitExt;
 
 use super::streams::Stderr;
 use crate::base::ids::NodeId;
@@ -120,16 +119,17 @@ pub fn init_logging() -> Result<(), String> {
         Ok(text) if !text.is_empty() => parse_filter(&text)?,
         _ => Targets::new().with_default(LevelFilter::INFO),
     };
-    // This fails only if the process has a subscriber already, which then stays. The level `TRACE` leaves all filtering to `filter`.
-    let _ = tracing_subscriber::fmt()
+    // The level `TRACE` leaves all filtering to `filter`.
+    let subscriber = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .with_writer(open_stderr)
         .with_ansi(io::stderr().is_terminal())
         .log_internal_errors(false)
         .event_format(TextOrJson(Format::default().with_target(false)))
         .finish()
-        .with(filter)
-        .try_init();
+        .with(filter);
+    // `try_init` would also print the messages of `ureq`, which have signed URLs. An existing subscriber stays.
+    let _ = tracing::subscriber::set_global_default(subscriber);
     Ok(())
 }
 

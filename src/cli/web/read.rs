@@ -183,8 +183,9 @@ impl Range {
 
 pub fn read(exchange: &mut Exchange, cluster: &Cluster, streams: &Streams) -> Result<(), WebError> {
     let key = exchange.request.take_bytes("key").map_err(WebError::bad_input)?;
+    let text = exchange.request.take_bytes("contains").map_err(WebError::bad_input)?;
     let mut parameters = Parameters::of(&exchange.request)?;
-    let selection = Selection::take(&mut parameters, key)?;
+    let selection = Selection::take(&mut parameters, key, text)?;
     if let Some(mistake) = selection.topics.iter().find_map(|topic| explain_foreign_wildcard(topic)) {
         add_warning(exchange, &mistake);
     }
@@ -392,7 +393,8 @@ impl<'a> Output<'a> {
             } else if self.has_unsent {
                 self.has_unsent = false;
                 self.flush()?;
-            } else if self.stream.is_abandoned() {
+            } else if !has_committed_end && self.stream.is_abandoned() {
+                // A read with an end continues, because some clients close their half of the connection after the request.
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
             } else if position.offset != progress_offset {
                 progress_offset = position.offset;

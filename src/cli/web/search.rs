@@ -214,6 +214,10 @@ pub fn search_forwards(
                 subscriber.next(WAIT)?.inspect(|event| found.add_if_matching(selection, event));
                 next = subscriber.position().offset.min(bounds.log_end);
             }
+            // A subscriber ends at once if it knows that its topics have no later event.
+            if subscriber.has_ended() {
+                next = bounds.log_end;
+            }
             Ok(())
         };
         match read() {

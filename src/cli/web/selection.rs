@@ -39,8 +39,8 @@ pub struct Selection {
     pub topics: Vec<String>,
     /// The attributes that each event must have, also its key.
     attributes: Vec<(String, Vec<u8>)>,
-    /// The parameter `contains`: a text that the body must contain.
-    text: Option<String>,
+    /// The parameter `contains`: the bytes that the body must contain.
+    text: Option<Vec<u8>>,
     /// The text can also be in the error of a dead letter.
     searches_errors: bool,
     printer: Printer,
@@ -49,8 +49,12 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// `key` is that parameter, which needn't be text.
-    pub fn take(parameters: &mut Parameters, key: Option<Vec<u8>>) -> Result<Self, WebError> {
+    /// `key` and `text` are the parameters `key` and `contains`, which needn't be UTF-8.
+    pub fn take(
+        parameters: &mut Parameters,
+        key: Option<Vec<u8>>,
+        text: Option<Vec<u8>>,
+    ) -> Result<Self, WebError> {
         let mut attributes = Vec::from_iter(key.map(|key| (KEY_ATTRIBUTE.to_owned(), key)));
         while let Some(text) = parameters.take("attribute") {
             let bad = |advice| WebError::bad_input(format!("bad attribute '{}': {advice}", shown(&text)));
@@ -65,7 +69,7 @@ impl Selection {
         Ok(Self {
             topics: std::iter::from_fn(|| parameters.take("topic")).collect(),
             attributes,
-            text: parameters.take("contains"),
+            text,
             searches_errors: parameters.take_flag("in_errors")?,
             printer: parameters.take_number("body_max")?.map_or(Printer::Json, Printer::Shortened),
             prefix: None,
@@ -129,10 +133,7 @@ impl Selection {
             return Change::find(event, prefix).is_some();
         }
         let Some(text) = self.text.as_deref().filter(|text| !text.is_empty()) else { return true };
-        let contains = |bytes: &[u8]| match std::str::from_utf8(bytes) {
-            Ok(all) => all.contains(text),
-            Err(_) => bytes.windows(text.len()).any(|part| part == text.as_bytes()),
-        };
+        let contains = |bytes: &[u8]| memchr::memmem::find(bytes, text).is_some();
         contains(event.body)
             || (self.searches_errors && event.attributes.get(LETTER_ERROR_ATTRIBUTE).is_some_and(contains))
     }

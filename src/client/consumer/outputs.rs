@@ -478,7 +478,10 @@ impl Outputs {
 
     /// The number of outputs, and the encoded events.
     pub(crate) fn into_encoded(self) -> (u32, Vec<u8>) {
-        let traced = self.trace.as_deref().and_then(|trace| self.encode_with(trace));
+        let traced = self
+            .trace
+            .as_deref()
+            .and_then(|trace| trace.list_forms().find_map(|form| self.encode_with(&form)));
         (self.count, traced.unwrap_or(self.bytes))
     }
 

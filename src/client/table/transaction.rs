@@ -21,6 +21,8 @@ use crate::entry::{
 };
 use crate::protocol::client::{Condition, check_guarded};
 
+type OwnedAttributes = Vec<(String, Vec<u8>)>;
+
 /// Events, rows and timers that are stored together or not at all, and only if all conditions hold.
 ///
 /// ```no_run
@@ -60,7 +62,7 @@ pub struct Transaction {
 struct Write {
     topic: String,
     body: Vec<u8>,
-    attributes: Vec<(String, Vec<u8>)>,
+    attributes: OwnedAttributes,
     priority: u8,
     timestamp_unix_ns: Option<u64>,
     timing: OwnedTiming,
@@ -187,6 +189,16 @@ impl Transaction {
     /// Gives each write the trace, unless the writes would then be too large.
     #[cfg(feature = "cli")]
     pub(crate) fn add_trace(&mut self, trace: &crate::entry::Trace) {
+        let traced = trace.list_forms().find_map(|form| self.list_attributes_with(&form));
+        self.writes
+            .iter_mut()
+            .zip(traced.into_iter().flatten())
+            .for_each(|(write, attributes)| write.attributes = attributes);
+    }
+
+    /// The attributes of each write with this trace. `None`: the writes would be too large.
+    #[cfg(feature = "cli")]
+    fn list_attributes_with(&self, trace: &crate::entry::Trace) -> Option<Vec<OwnedAttributes>> {
         // Committing adds a header and some attributes to each write.
         const OVERHEAD_BYTES: usize = 512;
         let mut traced = Vec::new();
@@ -202,13 +214,13 @@ impl Transaction {
             bytes += OVERHEAD_BYTES + 2 * write.topic.len() + write.body.len() + name_bytes;
             bytes += attributes.iter().map(|(name, value)| 3 + name.len() + value.len()).sum::<usize>();
             if bytes > EVENT_BYTES_MAX {
-                return;
+                return None;
             }
             traced.push(Vec::from_iter(
                 attributes.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec())),
             ));
         }
-        self.writes.iter_mut().zip(traced).for_each(|(write, attributes)| write.attributes = attributes);
+        Some(traced)
     }
 
     /// Passes the writes to `take` as a publisher gets them: the first has the id, and those without a timestamp have `now_unix_ns`.

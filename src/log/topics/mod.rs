@@ -458,7 +458,7 @@ pub fn write_deleted_lists<D: Disk>(
 
 /// Copies the lists of the deleted events before the entry `first` to another log. Damaged ones are noticed there.
 pub fn copy_deleted_lists<D: Disk>(
-    source: &D,
+    source: &impl Disk,
     from: &Path,
     disk: &D,
     group_dir: &Path,

@@ -69,6 +69,9 @@ fn assert_orders(cluster: &TestCluster, orders: &[(u64, String)]) {
 }
 
 pub(super) fn archive_files(data_dir: &Path) -> Vec<PathBuf> {
+    if data_dir.join("manifest").exists() {
+        return super::backup_updates::list_archive_objects(data_dir);
+    }
     let names = fs::read_dir(data_dir.join("group-0/archive")).expect("an archive");
     let mut files: Vec<_> = names.map(|name| name.expect("a name").path()).collect();
     files.retain(|file| file.file_name().is_some_and(|name| name.len() > 16));

@@ -10,12 +10,12 @@ use tercet::{Cluster, Event};
 
 use super::archive::keep_briefly;
 use super::archive_upgrades::start_old_data;
+use super::backup_updates::{list_archive_objects, remove_archive};
 use super::consumers::{create_scores, list_retried, reject};
 use crate::certificates::Authority;
 use crate::cluster::{
     CommandOutput, LIMIT, TERCET, TestCluster, copy_dir, run, spawn_program, use_certificate, wait_for,
 };
-use crate::needs::{Skip, require, skip};
 
 pub const HOUR_NS: u64 = 3600 * 1_000_000_000;
 
@@ -182,9 +182,9 @@ fn retry_passes_a_loss_between_its_letters() {
         wait_archived(&client(&cluster));
     }
     let backup = back_up(&cluster);
-    for file in fs::read_dir(backup.join("group-0/archive")).unwrap().map(Result::unwrap) {
-        if String::from_utf8_lossy(&fs::read(file.path()).unwrap()).contains("lost-order") {
-            fs::remove_file(file.path()).unwrap();
+    for file in list_archive_objects(&backup) {
+        if String::from_utf8_lossy(&fs::read(&file).unwrap()).contains("lost-order") {
+            fs::remove_file(file).unwrap();
         }
     }
     restore(&mut cluster, &backup, &["--accept-loss"]).expect_code(0).expect_note("from offset 2 to 2");
@@ -225,12 +225,14 @@ fn update_keeps_the_backup_of_a_stopped_rule() {
     assert_eq!(export(&backup), ["quotes"; 2]);
 
     let saved = cluster.path("saved");
-    copy_dir(&previous[0], &saved);
+    copy_dir(&backup, &saved);
     let pruned = update(&cluster, " --prune");
     assert_says(&pruned, &["deleted the previous backup"]);
-    assert!(previous.iter().all(|dir| !dir.exists()));
+    run(&["log", "export", "--data-dir", previous[0].to_str().unwrap()])
+        .expect_code(2)
+        .expect_line("has no previous-1");
     assert_eq!(update(&cluster, "").stderr, "");
-    cluster.restore(&saved.display().to_string());
+    cluster.restore(&saved.join("previous-1").display().to_string());
     assert_eq!(read(&cluster, "orders"), "orders\norders\n");
 }
 
@@ -286,11 +288,6 @@ fn update_keeps_the_backup_from_before_a_stopped_rule() {
     tercet(&cluster, &nested).expect_code(2).expect_line("belongs to the backup");
     let inside = format!("backup --output {}/update/monday", backup.display());
     tercet(&cluster, &inside).expect_code(2).expect_line("belongs to the backup");
-    fs::rename(backup.join("previous-1"), cluster.path("cold")).unwrap();
-    std::os::unix::fs::symlink(cluster.path("cold"), backup.join("previous-1")).unwrap();
-    tercet(&cluster, &nested).expect_code(2);
-    assert_says(&update(&cluster, " --prune"), &["cold stays, and can hold erased events"]);
-    assert!(cluster.path("cold/identity").exists());
 }
 
 #[test]
@@ -338,7 +335,6 @@ fn shortening_is_noticed_when_the_rule_has_its_age_again() {
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
     tercet(&cluster, "topic keep orders --for 30d --yes").expect_code(0);
     update(&cluster, "").expect_line("a rule was stopped or shortened");
-    assert!(backup.join("previous-1").exists());
 
     let point = publish(&client, "other", &["bob"]).to_string();
     tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
@@ -349,7 +345,7 @@ fn shortening_is_noticed_when_the_rule_has_its_age_again() {
     let restored = restore(&mut cluster, &old, &["--until", &point]).expect_code(0);
     assert_says(&restored, &["after that point, a rule was stopped or shortened"]);
 
-    fs::remove_dir_all(backup.join("group-0/archive")).unwrap();
+    remove_archive(&backup);
     let exported = run(&["log", "export", "--data-dir", &backup.display().to_string()]).expect_code(4);
     assert_says(&exported, &[&format!("lacks the kept events from offset {order}")]);
 }
@@ -372,7 +368,7 @@ fn export_warns_before_head_ends_it() {
     };
     assert!(first_line(&["--from", "1"]).starts_with("tercet: retention has deleted the events before"));
 
-    fs::remove_dir_all(backup.join("group-0/archive")).unwrap();
+    remove_archive(&backup);
     let warning = format!("warning: the output lacks the kept events from offset {order} to {order}\n");
     assert_eq!(first_line(&[]), warning);
 }
@@ -569,48 +565,4 @@ fn update_refuses_kept_events_that_the_backup_would_hide() {
     publish(&client(&cluster), "orders", &["bob"]);
     pass_the_backup(&cluster);
     assert_update_is_refused(&cluster, "has another entry");
-}
-
-#[test]
-fn update_survives_a_fault_at_each_rename() {
-    require(&["strace"]);
-    if !Command::new("strace").args(["-o", "/dev/null", "true"]).status().unwrap().success() {
-        return skip(Skip::NotPermitted, "strace can't trace a process");
-    }
-    let cluster = TestCluster::start_with(1, keep_briefly);
-    tercet(&cluster, "topic keep orders --forever").expect_code(0);
-    publish(&client(&cluster), "orders", &["ada"]);
-    wait_archived(&client(&cluster));
-    let backup = back_up(&cluster);
-    let dir = backup.display().to_string();
-    let original = cluster.path("original");
-    copy_dir(&backup, &original);
-    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
-    let trace = cluster.path("trace");
-
-    // Each rename of the exchange has one of these paths first.
-    for path in ["update/hard_state", "group-0", "update/group-0", "update.old"] {
-        for fault in ["error=EIO:signal=KILL", "error=EIO"] {
-            fs::remove_dir_all(&backup).unwrap();
-            copy_dir(&original, &backup);
-            let mut strace = Command::new("strace");
-            strace.args(["-f", "-e", "trace=/^rename", "-e", &format!("inject=/^rename:{fault}:when=1")]);
-            strace.arg("-P").arg(backup.join(path)).arg("-o").arg(&trace).args(TERCET);
-            let failed =
-                spawn_program(strace.args(["backup", "--update", &dir, "--servers", &cluster.servers()]))
-                    .wait();
-            assert_ne!(failed.code, Some(0), "{path}, {fault}");
-            assert!(!fs::read_to_string(&trace).unwrap().contains("RENAME_EXCHANGE"), "NFS and SMB lack it");
-
-            run(&["log", "verify", "--data-dir", &dir]).expect_code(0);
-            let restored = cluster.path("restored");
-            let flags =
-                ["--config", cluster.nodes[0].config(), "--data-dir", &restored.display().to_string()];
-            run(&[&["restore", "--input", &dir], &flags[..]].concat()).expect_code(0);
-            fs::remove_dir_all(restored).unwrap();
-            let previous = backup.join("previous-1");
-            assert_eq!(update(&cluster, "").json()["previous_backups"], json!([previous]), "{path}, {fault}");
-            assert_eq!(export(&previous), ["ada"], "{path}, {fault}");
-        }
-    }
 }

@@ -459,11 +459,9 @@ fn backup_without_segments_still_exports_its_archive() {
     archive_orders(&cluster, &["ada"]);
     let backup = cluster.path("backup");
     tercet(&cluster, &format!("backup --output {}", backup.display())).expect_code(0);
-    for file in std::fs::read_dir(backup.join("group-0")).unwrap().flatten() {
-        if file.file_name().to_string_lossy().starts_with("seg-") {
-            std::fs::remove_file(file.path()).unwrap();
-        }
-    }
+    super::backup_updates::list_log_objects(&backup)
+        .iter()
+        .for_each(|part| std::fs::remove_file(part).unwrap());
     let run = |command| crate::cluster::run(&["log", command, "--data-dir", backup.to_str().unwrap()]);
     run("verify").expect_code(4);
     let exported = run("export").expect_code(4);

@@ -283,11 +283,7 @@ fn restore_shows_the_events_that_it_gives_up() {
     publish(&client(&cluster), "orders", &["ada"]);
     wait_archived(&client(&cluster));
     let backup = back_up(&cluster);
-    for file in fs::read_dir(backup.join("group-0/archive")).unwrap().map(Result::unwrap) {
-        if file.file_name() != "rules" {
-            fs::remove_file(file.path()).unwrap();
-        }
-    }
+    super::backup_updates::remove_archive(&backup);
     let shown = ["events from offset 1 to 1"];
     assert_says(&restore(&mut cluster, &backup, &[]).expect_code(4), &shown);
     assert_says(&restore(&mut cluster, &backup, &["--accept-loss"]).expect_code(0), &shown);

@@ -1,11 +1,6 @@
 //! `tercet backup` and `tercet restore`.
 
-use std::fs;
-use std::path::Path;
-
 use serde_json::Value;
-use tercet::log::hard_state::HardStateFile;
-use tercet::log::{RealDisk, StoredHardState};
 
 use crate::cluster::{TestCluster, run, run_with, wait_for};
 
@@ -64,11 +59,4 @@ fn restored_cluster_continues_the_log() {
         "{again}"
     );
     cluster.stop_and_verify();
-
-    // `tercet backup` writes the final hard state last.
-    let hard_state = Path::new(copy).join("hard_state");
-    fs::remove_file(&hard_state).unwrap();
-    HardStateFile::create(&RealDisk, &hard_state, &StoredHardState::default()).unwrap();
-    let ended = run(&["log", "verify", "--data-dir", copy]).expect_code(4);
-    assert!(ended.stderr.contains("was interrupted"), "{}", ended.stderr);
 }

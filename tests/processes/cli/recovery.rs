@@ -254,7 +254,10 @@ fn export_of_an_empty_log_names_the_deleted_events() {
         entries.iter().find(|entry| entry.header().base_offset.0 == 2).expect("an entry after the event");
     let empty = cluster.path("empty");
     let identity = Identity::read(&RealDisk, old).unwrap();
-    LogCopy::create_like(RealDisk, &empty, identity, first, Some(checkpoint)).unwrap().finish().unwrap();
+    LogCopy::create(RealDisk, &empty, identity, tercet::backup::read_options(), first, Some(checkpoint))
+        .unwrap()
+        .finish()
+        .unwrap();
     std::fs::copy(old.join(HARD_STATE_NAME), empty.join(HARD_STATE_NAME)).unwrap();
 
     run(&["log", "export", "--from", "1", "--data-dir", empty.to_str().unwrap()])

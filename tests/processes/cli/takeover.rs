@@ -195,7 +195,7 @@ fn duplicate_cannot_add_a_due_time() {
 fn backup_to_another_machine_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     for (output, cause) in [
-        ("s3://backups/tercet", "is not on this machine"),
+        ("gs://backups/tercet", "is not on this machine"),
         ("vault:/backups", "is not on this machine"),
         ("nas:backups/tercet", "is not on this machine"),
         ("nas1:31-12-2026", "is not on this machine"),

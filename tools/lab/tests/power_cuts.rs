@@ -150,7 +150,10 @@ fn exit_code_0_means_on_the_disk() {
     assert_durable(&mut disk, &format!("backup --update backups/daily {servers}"));
     keep("--stop");
     assert_durable(&mut disk, &format!("backup --update backups/daily {servers}"));
-    assert!(disk.mount_point().join("backups/daily/previous-1").exists());
+    assert_durable(
+        &mut disk,
+        &format!("restore --input backups/daily/previous-1 --data-dir earlier {config}"),
+    );
     assert_durable(&mut disk, &format!("backup --update backups/daily --prune {servers}"));
     assert_durable(&mut disk, &format!("format --data-dir new/data {config}"));
     assert_durable(&mut disk, &format!("certs --output tls/ca --client shop {config}"));

@@ -338,7 +338,7 @@ impl<'a> Demo<'a> {
         let mut found = Vec::new();
         for node in &self.cluster.nodes {
             let mut at_index = None;
-            let checked = check(&node.data_dir, &mut |entry, _: LogIndex| {
+            let checked = check(&crate::backup::Input::of_node(&node.data_dir), &mut |entry, _: LogIndex| {
                 if entry.header().index.0 == index {
                     at_index = Some(entry.chain());
                 }

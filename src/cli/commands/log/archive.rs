@@ -7,21 +7,22 @@
 
 use std::io::Write;
 use std::ops::RangeInclusive;
-use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 
 use super::check_hard_state;
 use super::export::Export;
-use crate::backup::{ArchiveNeeds, check_origins, find_damage, gaps_before, read_options, visit_archive};
+use crate::backup::{
+    ArchiveNeeds, Input, check_origins, find_damage, gaps_before, read_options, visit_archive,
+};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::units::{counted, show_bytes};
 use crate::cli::local::verify::check;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output::print_stderr;
 use crate::entry::{NEVER, Span};
-use crate::log::{RealDisk, VerifyReport, read_checkpoints, read_first_offset};
+use crate::log::{VerifyReport, read_checkpoints, read_first_offset};
 use crate::node::NodeFailure;
 
 pub(super) struct Checked {
@@ -61,9 +62,12 @@ fn check_gaps(gaps: &[Span]) -> Result<(), Failure> {
 
 impl Checked {
     /// `None`: the cluster has never had rules.
-    pub(super) fn read(needs: &mut ArchiveNeeds, data_dir: &Path) -> Result<Option<Self>, Failure> {
-        check_origins(&RealDisk, data_dir, needs.history())?;
-        let Some(mut archive) = needs.open(RealDisk, data_dir)? else { return Ok(None) };
+    pub(super) fn read(
+        needs: &mut ArchiveNeeds,
+        Input { disk, dir: data_dir }: &Input,
+    ) -> Result<Option<Self>, Failure> {
+        check_origins(disk, data_dir, needs.history())?;
+        let Some(mut archive) = needs.open(disk.clone(), data_dir)? else { return Ok(None) };
         warn_of_losses(&archive.rules().lost, Span::new(Offset::ZERO, NEVER));
         let damage = find_damage(&mut archive)?;
         let files = archive.file_count();
@@ -114,16 +118,17 @@ impl Checked {
 ///
 /// It reads the whole log first. An erasure follows its events, and damage can hide that erasure.
 pub(super) fn export(
-    data_dir: &Path,
+    input: &Input,
     offsets: &RangeInclusive<u64>,
     export: &mut Export<impl Write>,
     on_log_start: impl FnOnce(Offset),
 ) -> Result<(), Failure> {
-    let mut needs =
-        ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
-    let checked = check(data_dir, &mut |entry, _| needs.note(entry))
+    let Input { disk, dir: data_dir } = input;
+    let mut needs = ArchiveNeeds::new(&read_checkpoints(disk, data_dir, &read_options()).unwrap_or_default());
+    let checked = check(input, &mut |entry, _| needs.note(entry))
         .and_then(|report| check_hard_state(data_dir, report))
         .map_err(|error| error.into_failure(data_dir));
+    disk.check()?;
     match &checked {
         Ok(VerifyReport { recovery, .. }) => {
             if let Some(cut) = &recovery.cut {
@@ -133,8 +138,8 @@ pub(super) fn export(
         Err(failure) => export.note_flaw(&failure.line),
     }
     // Opening can find newer rules. If it fails, those of the log still apply.
-    let opened = needs.open(RealDisk, data_dir).and_then(|archive| match archive {
-        Some(_) if checked.is_ok() => check_origins(&RealDisk, data_dir, needs.history()).map(|()| archive),
+    let opened = needs.open(disk.clone(), data_dir).and_then(|archive| match archive {
+        Some(_) if checked.is_ok() => check_origins(disk, data_dir, needs.history()).map(|()| archive),
         _ => Ok(archive),
     });
     export.apply_erasures_of(Arc::clone(needs.rules()));
@@ -142,7 +147,7 @@ pub(super) fn export(
     if needs.first_stored == Offset::ZERO {
         // No entry shows where the log begins, so all archived events are wanted. A checkpoint can show that more belong there.
         let archive_end = archive.gaps().last().map_or(Offset::ZERO, |gap| gap.first);
-        let log_start = read_first_offset(&RealDisk, data_dir, &read_options()).unwrap_or_default();
+        let log_start = read_first_offset(disk, data_dir, &read_options()).unwrap_or_default();
         needs.first_stored = archive_end.max(log_start);
     }
     if checked.is_ok() {

@@ -9,10 +9,11 @@ use std::process::ExitCode;
 use clap::Args;
 
 use crate::archive::delete_marks;
-use crate::backup::{self, ArchiveNeeds, Lineage, check_origins, find_backup, gaps_before, read_options};
+use crate::backup::{self, ArchiveNeeds, Input, Lineage, check_origins, gaps_before, read_options};
 use crate::base::ids::LogIndex;
 use crate::base::units::counted;
 use crate::cli::local::verify::check;
+use crate::cli::s3::{is_address, open_input};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output;
 use crate::entry::Span;
@@ -22,7 +23,7 @@ use crate::node::{GROUP, NO_NODE, NodeFailure};
 
 #[derive(Args)]
 pub struct ImportOptions {
-    /// A backup of the same cluster, or the data directory of a removed node
+    /// A backup of the same cluster (a directory or s3://BUCKET/PATH), or the data directory of a removed node
     #[arg(long)]
     pub input: PathBuf,
     /// Data directory of a stopped node
@@ -31,12 +32,19 @@ pub struct ImportOptions {
 }
 
 pub fn import_archive(options: &ImportOptions) -> Outcome {
-    let input = &find_backup(&options.input);
-    let data_dir = &options.data_dir;
+    let files = open_input(&options.input)?;
+    let imported = import_from(&files, &options.data_dir);
+    files.disk.check()?;
+    imported
+}
+
+fn import_from(files: &Input, data_dir: &Path) -> Outcome {
+    let input = &files.dir;
     // `check` locks each directory only while it reads, so the lock for the import is taken afterwards.
-    let of_input = check(input, &mut |_, _| {}).map_err(|error| error.into_failure(input))?;
-    let of_node = check(data_dir, &mut |_, _| {}).map_err(|error| error.into_failure(data_dir))?;
-    if of_node.identity.node_id == NO_NODE {
+    let of_input = check(files, &mut |_, _| {}).map_err(|error| error.into_failure(input))?;
+    let of_node =
+        check(&open_input(data_dir)?, &mut |_, _| {}).map_err(|error| error.into_failure(data_dir))?;
+    if of_node.identity.node_id == NO_NODE || is_address(data_dir) {
         return Err(Failure::usage(format!(
             "{} is a backup; use the directory of a node",
             data_dir.display()
@@ -47,8 +55,8 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
     }
 
     let _lock = RealDisk.lock(&data_dir.join(LOCK_NAME), true).map_err(Failure::usage)?;
-    let input_lineage = Lineage::read(input, of_input.commit_hint).map_err(NodeFailure::from)?;
-    let node_lineage = Lineage::read(data_dir, of_node.commit_hint).map_err(NodeFailure::from)?;
+    let input_lineage = Lineage::read(&files.disk, input, of_input.commit_hint).map_err(NodeFailure::from)?;
+    let node_lineage = Lineage::read(&RealDisk, data_dir, of_node.commit_hint).map_err(NodeFailure::from)?;
     check_history(input, &input_lineage, &node_lineage)?;
 
     let mut needs = read_needs(data_dir, of_node.commit_hint)?;
@@ -63,7 +71,7 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
         ));
     }
 
-    let count = backup::import_archive(&mut archive, needs.first_stored, input, of_input.commit_hint)?;
+    let count = backup::import_archive(&mut archive, needs.first_stored, files, of_input.commit_hint)?;
     output::print_stdout(format_args!(
         "imported the kept events of {}\n",
         counted(count, "offset", "offsets")

@@ -20,14 +20,15 @@ use self::export::Export;
 pub use self::import::import_archive;
 pub use self::report::to_json;
 use crate::archive::KeepFilter;
-use crate::backup::{ArchiveNeeds, PointSearch, Until, find_backup, read_options};
+use crate::backup::{ArchiveNeeds, Input, PointSearch, Until, read_options};
 use crate::base::ids::Offset;
 use crate::cli::local::verify::{CheckError, check};
+use crate::cli::s3::open_input;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output::{self, is_broken_pipe};
 use crate::entry::Span;
 use crate::log::layout::HARD_STATE_NAME;
-use crate::log::{LogError, LostRun, RealDisk, VerifyReport, read_checkpoints};
+use crate::log::{LogError, LostRun, VerifyReport, read_checkpoints};
 
 #[derive(Subcommand)]
 pub enum LogCommand {
@@ -43,7 +44,7 @@ pub enum LogCommand {
 
 #[derive(Args)]
 pub struct LogOptions {
-    /// Data directory of a stopped node
+    /// Data directory of a stopped node, or a backup: a directory or s3://BUCKET/PATH
     #[arg(long)]
     pub data_dir: PathBuf,
     /// Print the result as JSON
@@ -53,7 +54,7 @@ pub struct LogOptions {
 
 #[derive(Args)]
 pub struct ExportOptions {
-    /// Data directory of a stopped node
+    /// Data directory of a stopped node, or a backup: a directory or s3://BUCKET/PATH
     #[arg(long)]
     pub data_dir: PathBuf,
     /// First offset [default: the first event in the files, also those of the archive]
@@ -71,13 +72,14 @@ pub struct ExportOptions {
 }
 
 pub fn verify(options: &LogOptions) -> Outcome {
-    let data_dir = &find_backup(&options.data_dir);
+    let input = &open_input(&options.data_dir)?;
+    let data_dir = &input.dir;
     // An error is ignored here, because `check` reports damaged checkpoints.
-    let checkpoints = read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default();
+    let checkpoints = read_checkpoints(&input.disk, data_dir, &read_options()).unwrap_or_default();
     let mut needs = ArchiveNeeds::new(&checkpoints);
     // While `check` reads the log, `search` finds the oldest point for a restore, and `needs` finds what the archive must contain.
     let mut search = PointSearch::new(Until::End, checkpoints);
-    let checked = check(data_dir, &mut |entry, _| {
+    let checked = check(input, &mut |entry, _| {
         search.note(entry);
         needs.note(entry);
     });
@@ -90,7 +92,9 @@ pub fn verify(options: &LogOptions) -> Outcome {
                     file.display()
                 ));
             }
-            let archive = archive::Checked::read(&mut needs, data_dir)?;
+            let archive = archive::Checked::read(&mut needs, input);
+            input.disk.check()?;
+            let archive = archive?;
             let events = needs.history().count_events(Span::new(Offset(1), report.next_offset));
             if options.json {
                 let mut object = to_json(&report, events);
@@ -107,7 +111,8 @@ pub fn verify(options: &LogOptions) -> Outcome {
             archive.map_or(Ok(()), |archive| archive.check()).map(|()| ExitCode::SUCCESS)
         }
         Err(error) => {
-            let lost = find_lost_entries(data_dir, &error);
+            let lost = find_lost_entries(input, &error);
+            input.disk.check()?;
             if options.json {
                 output::print_json(&report::error_to_json(&error, &lost))?;
             } else {
@@ -141,28 +146,30 @@ fn check_backup_has_entries(data_dir: &Path, report: VerifyReport) -> Result<Ver
 }
 
 /// Finds all unreadable entries. The check itself stops at the first one.
-fn find_lost_entries(data_dir: &Path, error: &CheckError) -> Vec<LostRun> {
+fn find_lost_entries(input: &Input, error: &CheckError) -> Vec<LostRun> {
     if !matches!(error, CheckError::Log(LogError::Corrupt(_))) {
         return Vec::new();
     }
     // This fails if more than entries is damaged. The first error is then all that is reported.
-    crate::log::lost_runs(&RealDisk, data_dir, &read_options()).unwrap_or_default()
+    crate::log::lost_runs(&input.disk, &input.dir, &read_options()).unwrap_or_default()
 }
 
 pub fn dump(options: &LogOptions) -> Outcome {
-    let data_dir = &find_backup(&options.data_dir);
+    let input = &open_input(&options.data_dir)?;
+    let data_dir = &input.dir;
     // An erasure follows its events. The second pass reports any damage.
     let mut needs =
-        ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
-    let _ = check(data_dir, &mut |entry, _| needs.note(entry));
+        ArchiveNeeds::new(&read_checkpoints(&input.disk, data_dir, &read_options()).unwrap_or_default());
+    let _ = check(input, &mut |entry, _| needs.note(entry));
     let mut dump = Dump::new(stdout(), options.json, KeepFilter::new(Arc::clone(needs.rules())));
-    let checked = check(data_dir, &mut |entry, hint| dump.entry(entry, hint));
+    let checked = check(input, &mut |entry, hint| dump.entry(entry, hint));
     // The entries before a damaged one are printed too.
     finish(data_dir, dump.finish(), checked)
 }
 
 pub fn export(options: &ExportOptions) -> Outcome {
-    let data_dir = &find_backup(&options.data_dir);
+    let input = &open_input(&options.data_dir)?;
+    let data_dir = &input.dir;
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
     let mut export = Export::new(stdout(), offsets.clone(), options.skip_erased);
     let mut unchecked_from = options.from;
@@ -175,9 +182,10 @@ pub fn export(options: &ExportOptions) -> Outcome {
         }
     };
     // An error of the archive is returned last, so that the events of the log are still printed.
-    let archived = archive::export(data_dir, &offsets, &mut export, &mut on_log_start);
+    let archived = archive::export(input, &offsets, &mut export, &mut on_log_start);
+    input.disk.check()?;
 
-    let checked = check(data_dir, &mut |entry, hint| {
+    let checked = check(input, &mut |entry, hint| {
         on_log_start(entry.header().base_offset);
         export.entry(entry, options.uncommitted || entry.header().index <= hint)
     });

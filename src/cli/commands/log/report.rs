@@ -93,6 +93,7 @@ pub fn lost_to_text(lost: &[LostRun]) -> String {
 
 fn first_error_to_json(error: &CheckError) -> Value {
     match error {
+        CheckError::Store(error) => json!({ "ok": false, "error": error.to_string() }),
         CheckError::Contents { index, what } => {
             json!({ "ok": false, "error": what, "first_index": index.0, "last_index": index.0 })
         }

@@ -59,8 +59,8 @@ const toText = (text, base64) => text?.replace(/[\0-\x08\x0b-\x1f\x7f]/g, char =
 const toLine = (text, base64) => toText(text, base64).replace(/[\t\n\r]/g, escapeCharacter);
 // A key is shown so that `parseKey` gives the same bytes again.
 const showKey = (text, base64) => (text ?? atob(base64))
-  .replace(text === undefined ? /[^ -~]|\\(?=x[\da-f]{2})/g : /[\0-\x1f\x7f]|\\(?=x[\da-f]{2})/g, escapeCharacter);
-const parseKey = shown => Uint8Array.from(shown.split(/\\x([\da-f]{2})/)
+  .replace(text === undefined ? /[^ -~]|\\(?=x[\da-fA-F]{2})/g : /[\0-\x1f\x7f]|\\(?=x[\da-fA-F]{2})/g, escapeCharacter);
+const parseKey = shown => Uint8Array.from(shown.split(/\\x([\da-fA-F]{2})/)
   .flatMap((part, at) => at % 2 ? parseInt(part, 16) : [...new TextEncoder().encode(part)]));
 
 // The address

@@ -43,12 +43,12 @@ const parsePlace = text => {
 };
 
 const toParameters = ({ topic, key, text, trace }) => {
-  if (trace && !/^([\da-f]{32}|[\da-f]{2}-[\da-f]{32}-.{19,})$/.test(trace)) {
+  if (trace && !/^([\da-f]{32}|[\da-f]{2}-[\da-f]{32}-.{19,})$/i.test(trace)) {
     throw new Error(`Trace: '${trace}' is no trace id; use its 32 hexadecimal digits, or a traceparent`);
   }
   return {
     topic: topic?.split(/\s+/), key: key && parseKey(key), attribute: trace && `traceparent=${trace}`,
-    contains: text, in_errors: Boolean(text), body_max: PREVIEW,
+    contains: text && parseKey(text), in_errors: Boolean(text), body_max: PREVIEW,
   };
 };
 
@@ -186,6 +186,12 @@ $("search").elements.topic.onfocus = $("search").elements.topic.oninput = event 
   suggestTopics.timer = setTimeout(suggestTopics, 200, event);
 };
 $("search").onsubmit = event => event.preventDefault();
+// With the same fields, no address changes.
+$("search").onkeydown = ({ key, target }) => {
+  if (key !== "Enter" || !FIELDS.includes(target.name) || FIELDS.some(name => readForm()[name] !== (selection[name] ?? ""))) return;
+  found.id = "";
+  showEvents();
+};
 $("newest").onclick = () => {
   found.id = "";
   location.hash = changeAddress({ ...readForm(), at: "", live: "", event: "" });

@@ -64,7 +64,7 @@ const showTimers = async signal => {
   showTable($("timers").querySelector("table"), TIMER_COLUMNS, timers.map(timer => [
     duration(timer.due_in_ms), dateAndTime(timer.at_unix_ms ?? Date.now() + timer.due_in_ms),
     link({ topic: timer.topic }, named(timer.topic)), titled(keyOf(timer, "name")),
-    (timer.key ?? timer.key_base64) ? link({ key: keyOf(timer) }, titled(keyOf(timer))) : "",
+    (timer.key ?? timer.key_base64) ? titled(keyOf(timer)) : "",
     mark("mono", previewOf(timer, "body")), offsetLink(timer.offset, LATER + timer.topic),
   ]));
   // The list of tables can be some seconds old.

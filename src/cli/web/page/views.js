@@ -123,6 +123,8 @@ const showView = () => {
   selection = view === "events" ? readAddress() : {};
   for (const input of $(view).querySelectorAll("input[type=search]")) input.value = readAddress()[input.name || "search"] ?? "";
   if (view !== before) tasks.forEach(poll);
+  // Events may have come meanwhile.
+  if (view !== before) found.id = "";
   if (view === "events") showEvents();
   else if (found.request) $("stop").click();
   $("consumer-parts").hidden = true;

@@ -8,11 +8,11 @@ use std::path::Path;
 
 use super::error::ReplayError;
 use super::survey::Survey;
-use crate::backup::{ArchiveNeeds, find_backup, read_checkpoint, read_options};
+use crate::backup::{ArchiveNeeds, BackupDisk, Input, read_checkpoint, read_options};
 use crate::base::ids::{LogIndex, Offset};
 use crate::client::{Cluster, LogSource};
 use crate::entry::{Entry, EntryKind, EventView, EventsView, ProducerRef, StatePart};
-use crate::log::{self, Checkpoint, DiskErrorKind, IdentityError, LogError, RealDisk, StoppedLog};
+use crate::log::{self, Checkpoint, DiskErrorKind, IdentityError, LogError, StoppedLog};
 
 /// The log for [`ServiceTest::replay`](crate::ServiceTest::replay). A reference to a path or to a [`Cluster`] converts into it.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +37,7 @@ impl<'a> From<&'a Cluster> for ReplaySource<'a> {
 }
 
 enum Reader {
-    Directory(Box<StoppedLog<RealDisk>>),
+    Directory(Box<StoppedLog<BackupDisk>>),
     Cluster(Box<LogSource>),
     /// All entries from the first on.
     Memory(Vec<Entry>),
@@ -52,7 +52,9 @@ impl StoredLog {
     /// Reads the whole log once.
     pub fn open(source: ReplaySource<'_>) -> Result<(Self, Survey), ReplayError> {
         match source {
-            ReplaySource::Directory(dir) => Self::open_directory(&find_backup(dir)),
+            ReplaySource::Directory(dir) => Self::open_directory(
+                &Input::open_directory(dir).map_err(|error| ReplayError::Unusable(error.to_string()))?,
+            ),
             ReplaySource::Cluster(cluster) => Self::open_cluster(cluster),
         }
     }
@@ -65,7 +67,7 @@ impl StoredLog {
         Ok((log, survey))
     }
 
-    fn open_directory(dir: &Path) -> Result<(Self, Survey), ReplayError> {
+    fn open_directory(Input { disk, dir }: &Input) -> Result<(Self, Survey), ReplayError> {
         let unusable = |what: &str| ReplayError::Unusable(format!("{} {what}", dir.display()));
         let explain = |error| match error {
             LogError::Identity(IdentityError::NotFormatted { .. }) => {
@@ -76,17 +78,17 @@ impl StoredLog {
             }
             error => unreadable(error),
         };
-        let stopped = StoppedLog::open(&RealDisk, dir, &read_options()).map_err(explain)?;
+        let stopped = StoppedLog::open(disk, dir, &read_options()).map_err(explain)?;
         if stopped.is_interrupted_backup {
             return Err(unusable(
                 "is incomplete, because `tercet backup` was interrupted; make a new backup",
             ));
         }
-        let checkpoints = log::read_checkpoints(&RealDisk, dir, &read_options()).map_err(explain)?;
+        let checkpoints = log::read_checkpoints(disk, dir, &read_options()).map_err(explain)?;
         let log = Self { last: stopped.last, reader: RefCell::new(Reader::Directory(Box::new(stopped))) };
         let mut archive = ArchiveNeeds::new(&checkpoints);
         let mut survey = log.survey(checkpoints.last(), |entry| archive.note(&entry.view()))?;
-        archive.note_backup_rules(&RealDisk, dir).map_err(unreadable)?;
+        archive.note_backup_rules(disk, dir).map_err(unreadable)?;
         survey.rules = archive.rules().clone();
         Ok((log, survey))
     }

@@ -73,6 +73,10 @@ fn order_is_found_by_key_offset_and_time() {
     wait_for_value(&browser, OFFSETS, "301");
     fill(&browser, "[name=key]", "\\xff\\x5cx41");
     wait_for_value(&browser, OFFSETS, "302");
+    browser.open(&web.url("/#events?topic=orders.new&at=302"));
+    wait_for_value(&browser, "return document.querySelector('#searched').textContent", "2 events");
+    fill(&browser, "[name=text]", "\\x019=caf\\xE9");
+    wait_for_value(&browser, OFFSETS, "301");
 
     browser.open(&web.url("/#events?key=o17"));
     wait_for_value(&browser, OFFSETS, "603,301");
@@ -251,4 +255,33 @@ fn consumer_shows_its_own_next_event() {
     browser.wait_for_text(&[&format!("node {} is down{early}", cluster.nodes[down].id), "leads in term"]);
     assert_eq!(browser.run("return document.body.innerText.includes('node ?')"), false);
     look(&browser, "overview");
+}
+
+#[test]
+fn repeated_search_finds_new_events() {
+    let browser = Browser::start();
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &[]);
+    browser.open(&web.url("/#events?key=o17"));
+    browser.wait_for_text(&["no events"]);
+    publish(&client(&cluster), &[("orders", b"o17", b"new")]);
+    browser.run("document.querySelector('[name=key]').dispatchEvent(new KeyboardEvent('keydown', { key: 'Enter', bubbles: true }))");
+    wait_for_value(&browser, OFFSETS, "1");
+}
+
+#[test]
+fn client_that_closes_its_half_gets_the_whole_answer() {
+    use std::io::{Read, Write};
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &[]);
+    publish(
+        &client(&cluster),
+        &[&vec![("clicks", &b"a"[..], &b""[..]); 60_000][..], &[("rare", b"b", b"last")]].concat(),
+    );
+    let mut stream = std::net::TcpStream::connect(web.url("").trim_start_matches("http://")).unwrap();
+    stream.write_all(b"GET /v1/events?topic=rare HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    stream.shutdown(std::net::Shutdown::Write).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    assert!(answer.contains("\"last\"") && answer.ends_with("\r\n0\r\n\r\n"), "{answer}");
 }

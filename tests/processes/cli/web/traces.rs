@@ -15,7 +15,7 @@ fn parent(span: u64) -> String {
 
 /// The body, `traceparent` and `tracestate` of each event of the trace.
 fn read_trace(cluster: &TestCluster) -> Vec<Value> {
-    let command = format!("subscribe --attribute traceparent={TRACE_ID} --until-end --json");
+    let command = format!("subscribe --attribute traceparent={} --until-end --json", TRACE_ID.to_uppercase());
     let describe = |event: &Value| {
         let mut attributes = event["attributes"].as_array().expect("a list").iter();
         let mut find = |name| attributes.find(|pair| pair[0] == name).map(|pair| pair[1]["text"].clone());
@@ -88,7 +88,22 @@ fn outputs_inherit_unless_they_have_their_own_or_no_room() {
     consumer.flush().unwrap();
 
     let inherited = |body| json!([body, first, "a=1"]);
-    let expected = [inherited("inherited"), json!(["own", parent(2), null]), inherited("rejected")];
+    let expected = [inherited("inherited"), json!(["own", parent(2), "a=1"]), inherited("rejected")];
     assert_eq!(read_trace(&cluster)[3..], expected);
     assert_eq!(tercet(&cluster, "subscribe --topic large --until-end --json").json_lines().len(), 1024);
+}
+
+#[test]
+fn many_outputs_lose_only_a_large_tracestate() {
+    let cluster = TestCluster::start(1);
+    let client = client(&cluster);
+    let first = parent(1);
+    let attributes = [("traceparent", first.as_bytes()), ("tracestate", &[b'a'; 2000])];
+    client.anonymous_publisher().unwrap().publish(Event::new("in", "").with_attributes(&attributes)).unwrap();
+    let mut consumer = client.consumer("c", StartAt::Earliest, "in").unwrap();
+    let (_, mut outputs) = consumer.begin(LIMIT).unwrap().unwrap();
+    (0..600).for_each(|_| outputs.send(Event::new("out", "1")).unwrap());
+    consumer.commit(outputs).unwrap();
+    consumer.flush().unwrap();
+    assert_eq!(read_trace(&cluster)[1..], vec![json!(["1", first, null]); 600]);
 }

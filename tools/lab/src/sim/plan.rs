@@ -275,6 +275,7 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
         }
         Feature::Archive => {
             shape.archive = ArchiveLimits {
+                copied_bytes: ArchiveLimits::default().copied_bytes,
                 block_bytes: prng.between(1 << 10, 16 << 10) as usize,
                 rows_bytes: [100, 1 << 20, 1 << 20][prng.below(3) as usize],
                 merge_count: prng.between(2, 6) as usize,

@@ -219,6 +219,7 @@ fn tables_follow_from_the_code() {
         tercet::stream::LAYOUTS,
         tercet::log::LAYOUTS,
         tercet::archive::LAYOUTS,
+        tercet::backup::LAYOUTS,
         tercet::agent::service::LAYOUTS,
     ]
     .into_iter()

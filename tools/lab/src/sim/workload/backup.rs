@@ -8,12 +8,15 @@ use crate::sim::disk::SimDisk;
 use crate::sim::net::SimNet;
 use crate::sim::node::{DATA_DIR, client_address};
 use crate::sim::report::Violation;
-use tercet::backup::LogCopy;
+use tercet::backup::{LogCopy, read_options};
 use tercet::base::clock::NS_PER_MS;
+use tercet::base::ids::Incarnation;
 use tercet::base::ids::{ClusterId, EntryId, LogIndex, NodeId};
 use tercet::base::prng::Prng;
 use tercet::entry::Entry;
 use tercet::log::Checkpoint;
+use tercet::log::Identity;
+use tercet::node::NO_NODE;
 use tercet::node::NodeFailure;
 use tercet::protocol::client::{ClientHelloReply, ClientMessage, CopyKind, Purpose, ServerMessage};
 
@@ -86,7 +89,9 @@ impl Backup {
         let disk = SimDisk::new(0);
         let checkpoint = self.checkpoint.clone();
         let dir = Path::new(DATA_DIR);
-        let mut copy = LogCopy::create(disk.clone(), dir, cluster_id, &self.entries[0], checkpoint)?;
+        let identity = Identity { cluster_id, node_id: NO_NODE, incarnation: Incarnation(1) };
+        let mut copy =
+            LogCopy::create(disk.clone(), dir, identity, read_options(), &self.entries[0], checkpoint)?;
         self.entries.iter().try_for_each(|entry| copy.append(entry.clone()))?;
         copy.finish()?;
         Ok(disk)
