@@ -73,7 +73,7 @@ const openEvent = async (offset, isWhole, signal) => {
     // Unlike a read, a search passes deleted events, and so finds archived ones.
     const place = { topic: selection.topic?.split(/\s+/), from: offset, before: Number(offset) + 1, last: 1 };
     const { events: [event], deletedBefore } = await readEvents({ ...place, body_max: isWhole ? "" : BODY_MAX }, signal);
-    const lack = deletedBefore > Number(offset) ? `offset ${offset} is no longer kept` : `no event has offset ${offset}`;
+    const lack = deletedBefore > Number(offset) ? `offset ${offset} is no longer kept` : `no event${selection.topic ? " of these topics" : ""} has offset ${offset}`;
     content = event ? describeEvent(event) : [mark("error", lack)];
   }
   eventBox.replaceChildren(...content);

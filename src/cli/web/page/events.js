@@ -150,8 +150,9 @@ const live = {
   fail: error => showNote(explainError(error), "error"),
 };
 
+const toSearchId = values => JSON.stringify([...FIELDS, "live"].map(name => values[name]));
 const showEvents = async () => {
-  const id = JSON.stringify([...FIELDS, "live"].map(name => selection[name]));
+  const id = toSearchId(selection);
   const isNew = found.id !== id;
   if (isNew) {
     Object.assign(found, { id, from: null, next: null, lack: "" });
@@ -188,7 +189,7 @@ $("search").elements.topic.onfocus = $("search").elements.topic.oninput = event 
 $("search").onsubmit = event => event.preventDefault();
 // With the same fields, no address changes.
 $("search").onkeydown = ({ key, target }) => {
-  if (key !== "Enter" || !FIELDS.includes(target.name) || FIELDS.some(name => readForm()[name] !== (selection[name] ?? ""))) return;
+  if (key !== "Enter" || !FIELDS.includes(target.name) || FIELDS.some(name => target.form.elements[name].value !== (selection[name] ?? ""))) return;
   found.id = "";
   showEvents();
 };
@@ -202,6 +203,13 @@ $("older").onclick = () => search([findOlder, PAGE]);
 $("newer").onclick = () => search([findNewer, PAGE]);
 $("stop").onclick = () => {
   stopSearch();
+  // Live would begin the search again.
+  if (view === "events" && selection.live) {
+    found.id = toSearchId(selection = { ...selection, live: undefined });
+    replaceAddress({ live: "" });
+    $("live").setAttribute("aria-pressed", false);
+    showButtons();
+  }
   showNote(found.next === null ? "stopped" : `stopped: ${describeRange()}`);
 };
 $("list").onclick = ({ target }) => {

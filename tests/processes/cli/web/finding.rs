@@ -267,6 +267,12 @@ fn repeated_search_finds_new_events() {
     publish(&client(&cluster), &[("orders", b"o17", b"new")]);
     browser.run("document.querySelector('[name=key]').dispatchEvent(new KeyboardEvent('keydown', { key: 'Enter', bubbles: true }))");
     wait_for_value(&browser, OFFSETS, "1");
+
+    browser.open(&web.url("/#events?key=o17&live=1"));
+    wait_for_value(&browser, "return document.querySelector('#live').ariaPressed", "true");
+    let stopped =
+        browser.run("document.querySelector('#stop').click(); return location.hash + ' ' + live.isShown()");
+    assert_eq!(stopped, "#events?key=o17 undefined");
 }
 
 #[test]
