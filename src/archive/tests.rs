@@ -22,6 +22,7 @@ use crate::protocol::archive::{ErasureHash, Piece, PieceRequest};
 /// The Unix time at log time zero.
 const EPOCH_NS: u64 = 1_000_000 * NS_PER_S;
 const LIMITS: ArchiveLimits = ArchiveLimits {
+    copied_bytes: u64::MAX,
     block_bytes: 200,
     rows_bytes: 1000,
     merge_count: 1000,

@@ -117,23 +117,31 @@ impl Claim {
     /// Deletes the garbage. That includes the objects of this run that it has not committed.
     pub fn sweep(&mut self) -> Result<(), StoreError> {
         let Some(manifest) = &self.known else { return Ok(()) };
-        let used = manifest.list_keys();
-        let is_deletable = |key: &String| {
-            parse_run(key).is_some_and(|run| run <= self.run) || manifest.adopted.contains(key)
-        };
-        let garbage = Vec::from_iter(
-            self.keys.iter().filter(|key| is_deletable(key) && !used.contains(&***key)).cloned(),
-        );
-        request_each(&garbage, |key| self.store.delete(key))?;
-        for key in &garbage {
-            self.keys.remove(key);
-        }
-        self.store.sync()
+        delete_garbage(&*self.store, manifest, self.run, &mut self.keys)
     }
 
     pub fn may_exist(&self, key: &str) -> bool {
         self.keys.contains(key)
     }
+}
+
+/// Deletes the objects among `keys` that the manifest lacks. No run up to `last_run` may be able to commit them.
+pub(super) fn delete_garbage(
+    store: &dyn Store,
+    manifest: &Manifest,
+    last_run: u64,
+    keys: &mut BTreeSet<String>,
+) -> Result<(), StoreError> {
+    let used = manifest.list_keys();
+    let is_deletable =
+        |key: &String| parse_run(key).is_some_and(|run| run <= last_run) || manifest.adopted.contains(key);
+    let garbage =
+        Vec::from_iter(keys.iter().filter(|key| is_deletable(key) && !used.contains(&***key)).cloned());
+    request_each(&garbage, |key| store.delete(key))?;
+    for key in &garbage {
+        keys.remove(key);
+    }
+    store.sync()
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use super::history::{self, Witness};
 use super::log_parts::{LogBuilder, LogPart};
 use super::manifest::{Contents, OBJECT_BYTES};
 use super::old::OldBackup;
-use super::previous::has_removed_events;
+use super::previous::{PreviousBackup, has_removed_events};
 use super::store::Store;
 use super::target::{Inspected, Mode, Target};
 use super::tree::Tree;
@@ -82,8 +82,8 @@ pub struct Backup {
     pub has_erased_events: bool,
     /// What was missing or damaged in the old backup.
     pub repaired: Vec<String>,
-    /// The addresses of the previous backups. With `prunes`, they are deleted.
-    pub previous: Vec<PathBuf>,
+    pub previous: Vec<PreviousBackup>,
+    pub pruned: Vec<PreviousBackup>,
 }
 
 /// Makes a backup, or updates one. With `prunes`, no previous backup stays.
@@ -102,7 +102,9 @@ pub fn back_up(
     log.commit_index()?;
     let mut target = inspected.claim(log.cluster_id().expect("a node has answered"))?;
     let old = target.check_old_backup()?;
-    let mut copier = Copier { cluster, on_progress, log, target: &mut target, old: old.as_ref(), prunes };
+    let pruned = if prunes { target.list_previous(&[]) } else { Vec::new() };
+    let mut copier =
+        Copier { cluster, on_progress, log, target: &mut target, old: old.as_ref(), prunes, pruned };
     let copied = copier.run();
     let swept = target.sweep();
     let backup = copied?;
@@ -122,6 +124,7 @@ struct Copier<'a, 'p> {
     target: &'a mut Target,
     old: Option<&'a OldBackup>,
     prunes: bool,
+    pruned: Vec<PreviousBackup>,
 }
 
 /// Why an attempt has ended early.
@@ -215,6 +218,9 @@ impl<'a> Copier<'a, '_> {
             continued: self.compare_history(first.index, end, checkpoint.as_ref())?,
             removed_at_commit: None,
         };
+        if self.prunes {
+            self.target.prune()?;
+        }
         let lists = read_deleted_topics(self.cluster, first.base_offset);
         log::write_deleted_lists(&draft.disk(), &log_of(&draft.dir), &first, &lists)?;
         draft.log = self.copy_log(&mut draft, entries.into(), end)?;
@@ -224,17 +230,13 @@ impl<'a> Copier<'a, '_> {
         let hard_state = StoredHardState { term: last.term, closed: true, ..StoredHardState::default() };
         draft.write_file(&draft.dir.join(HARD_STATE_NAME), &hard_state.encode_file())?;
 
-        let damaged = self.old.iter().flat_map(|old| &old.damaged);
-        let mut repaired =
-            Vec::from_iter(damaged.map(|path| format!("{} was missing or damaged", path.display())));
+        let damaged = self.old.map_or(&[][..], |old| &old.damaged);
+        let describe = |key| format!("{} was missing or damaged", draft.dir.join(key).display());
+        let mut repaired = Vec::from_iter(damaged.iter().map(describe));
         // A cluster that has never had rules for kept topics has no archive.
         let has_archive = draft.needs.rules().index > LogIndex::ZERO;
         let rules = has_archive.then(|| self.copy_archive(&mut draft, &mut repaired)).transpose()?;
         self.prepare_commit(&draft, rules.as_deref())?;
-        let previous = self.target.list_previous();
-        if self.prunes {
-            self.target.prune(last.index);
-        }
         self.commit(&mut draft)?;
         let mut erasures = rules.iter().flat_map(|rules| &rules.erasures);
         Ok(Backup {
@@ -243,7 +245,8 @@ impl<'a> Copier<'a, '_> {
             lists_start: lists.first().map_or(first.base_offset, |(offset, _)| *offset),
             has_erased_events: erasures.any(|erasure| erasure.before > first.base_offset),
             repaired,
-            previous,
+            previous: self.target.list_previous(damaged),
+            pruned: std::mem::take(&mut self.pruned),
         })
     }
 
@@ -379,8 +382,10 @@ impl<'a> Copier<'a, '_> {
                 has_removed_events(&old, rules, first_offset, self.target.covered_index())
             })
         });
-        if let Some(old) = self.old.filter(|_| !is_obsolete) {
-            self.target.keep(old);
+        if self.prunes {
+            self.target.accept_changes(draft.log.last().expect("a log has an entry").header.last_index);
+        } else if let Some(old) = self.old.filter(|_| !is_obsolete) {
+            self.target.keep(old)?;
         }
         Ok(())
     }

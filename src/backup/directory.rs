@@ -55,7 +55,10 @@ pub(super) fn check_unowned(dir: &Path) -> Result<(), StoreError> {
 impl From<DiskError> for StoreError {
     fn from(error: DiskError) -> Self {
         match error.kind() {
-            DiskErrorKind::Io | DiskErrorKind::Full => Self::Failed(error.to_string()),
+            DiskErrorKind::Io => Self::Failed(error.to_string()),
+            DiskErrorKind::Full => {
+                Self::Failed(format!("{error}; free some space, or delete previous backups with --prune"))
+            }
             _ => Self::Unusable(error.to_string()),
         }
     }

@@ -41,8 +41,8 @@ pub(super) struct OldBackup {
     pub extent: Option<Extent>,
     /// By their keys, and with their checksums.
     pub intact: BTreeMap<String, Object>,
-    /// The addresses of the objects that are missing or damaged.
-    pub damaged: Vec<PathBuf>,
+    /// The keys of the objects that are missing or damaged.
+    pub damaged: Vec<String>,
 }
 
 /// Returns the object with its checksum, if it is intact.
@@ -95,7 +95,7 @@ impl OldBackup {
         for (object, intact) in objects.into_iter().zip(checked) {
             match intact {
                 Some(intact) => drop(old.intact.insert(object.key, intact)),
-                None => old.damaged.push(old.dir.join(object.key)),
+                None => old.damaged.push(object.key),
             }
         }
         Ok(Some(old))

@@ -7,6 +7,8 @@
 //! Events from between the old backup and the change are only in the log of the next backup. So that one stays too, once retention
 //! shortens the log.
 
+use std::path::PathBuf;
+
 use super::manifest::Manifest;
 use super::old::Extent;
 use super::store::Listing;
@@ -14,6 +16,13 @@ use crate::base::ids::{LogIndex, Offset};
 use crate::entry::ArchiveRules;
 
 const PREFIX: &str = "previous-";
+
+#[derive(Debug)]
+pub struct PreviousBackup {
+    pub address: PathBuf,
+    /// It is known to lack an object.
+    pub is_damaged: bool,
+}
 
 pub(super) fn to_previous_name(number: u32) -> String {
     format!("{PREFIX}{number}")

@@ -1,22 +1,23 @@
 //! The place to which a run writes: what it refuses, and what each new manifest has.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::claim::{Claim, StoredManifest};
+use super::claim::{Claim, StoredManifest, delete_garbage};
 use super::error::BackupError;
-use super::manifest::{Contents, MANIFEST_NAME, Manifest, ManifestHeader};
+use super::manifest::{Contents, MANIFEST_NAME, Manifest, ManifestHeader, Object, parse_run};
 use super::old::OldBackup;
-use super::previous::{next_number, parse_previous_name, to_previous_name};
+use super::previous::{PreviousBackup, next_number, parse_previous_name, to_previous_name};
 use super::released;
 use super::store::{Listing, Store, StoreError};
 use super::tree::Tree;
 use super::uploads::Uploads;
 use crate::base::ids::{ClusterId, LogIndex};
 use crate::base::text::shown;
+use crate::log::layout::IDENTITY_NAME;
 use crate::log::{Disk, Identity, Lock, RealDisk};
 use crate::node::random_incarnation;
 
@@ -92,7 +93,11 @@ impl Inspected {
 
         let lock = store.lock()?;
         let listing = store.list(usize::MAX)?;
-        let keys = listing.keys().cloned().collect();
+        let mut keys = listing.keys().cloned().collect();
+        // On a full disk, even the claim needs the space of killed runs. One of them can have committed before the lock was taken.
+        if lock.is_some() && store.read_manifest()?.map(|stored| stored.version) == version {
+            let _ = delete_garbage(&*store, &manifest, manifest.header.run, &mut keys);
+        }
         let mut claim = Claim::take(Arc::clone(&store), manifest, version, keys, RealDisk.random())?;
         // This frees the space of killed runs. The last sweep reports an error.
         let _ = claim.sweep();
@@ -149,19 +154,44 @@ impl Target {
     }
 
     /// From the next commit on, the old backup is a previous one.
-    pub fn keep(&mut self, old: &OldBackup) {
-        self.next.previous.insert(next_number(&self.next, &self.listing), old.contents.clone());
+    pub fn keep(&mut self, old: &OldBackup) -> Result<(), StoreError> {
+        let mut contents = old.contents.clone();
+        if old.is_adopted() {
+            // With this file in its place, release 0.5 would take the previous backup for the current one.
+            let identity = self.uploads.lock().add(self.identity().encode().to_vec())?;
+            contents.files.insert(IDENTITY_NAME.to_owned(), vec![identity]);
+        }
+        self.next.previous.insert(next_number(&self.next, &self.listing), contents);
         let last_index = old.extent.map_or(LogIndex::ZERO, |extent| extent.last_index);
         self.next.header.covered_index = self.covered_index().max(last_index);
+        Ok(())
     }
 
-    pub fn list_previous(&self) -> Vec<PathBuf> {
-        self.next.previous.keys().map(|number| self.address().join(to_previous_name(*number))).collect()
+    /// Reads no object. `damaged` are the keys of those that are known to be damaged.
+    pub fn list_previous(&self, damaged: &[String]) -> Vec<PreviousBackup> {
+        let is_intact = |object: &Object| match self.listing.get(&object.key) {
+            Some(listed) => listed.bytes == object.bytes && !damaged.contains(&object.key),
+            None => parse_run(&object.key) == Some(self.claim.run()),
+        };
+        let describe = |(number, contents): (&u32, &Contents)| PreviousBackup {
+            address: self.address().join(to_previous_name(*number)),
+            is_damaged: !contents.objects().all(is_intact),
+        };
+        self.next.previous.iter().map(describe).collect()
     }
 
-    /// From the next commit on, there is no previous backup. The user accepts the changes of rules up to this entry.
-    pub fn prune(&mut self, last_index: LogIndex) {
-        self.next.previous.clear();
+    /// Deletes the previous backups now, because the update may need their space. Call this before the first upload.
+    pub fn prune(&mut self) -> Result<(), StoreError> {
+        if !std::mem::take(&mut self.next.previous).is_empty() {
+            self.claim.commit(self.next.clone())?;
+            // The last sweep reports an error.
+            let _ = self.sweep();
+        }
+        Ok(())
+    }
+
+    /// From the next commit on, the changes of rules up to this entry keep no backup.
+    pub const fn accept_changes(&mut self, last_index: LogIndex) {
         self.next.header.covered_index = last_index;
     }
 

@@ -45,7 +45,7 @@ pub struct BackupOptions {
     /// Copy what is new into this backup, which stays valid meanwhile. At s3://BUCKET/PATH, this also makes the first backup
     #[arg(long, value_name = "ADDRESS", conflicts_with = "output")]
     pub update: Option<PathBuf>,
-    /// After the update, delete the previous backups. An update keeps one if a rule for kept topics was stopped or shortened
+    /// Delete the previous backups. An update keeps one if a rule for kept topics was stopped or shortened
     #[arg(long, requires = "update", conflicts_with = "output")]
     pub prune: bool,
     /// Give up if no node, or the server for S3, answers for this long
@@ -128,19 +128,18 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
     };
     let backup = backup::back_up(Source { cluster, on_progress }, store, mode, options.prune)?;
     drop(display);
-    print_notes(&backup, options.prune);
+    print_notes(&backup);
     warn_of_missing_lists(cluster, backup.lists_start);
 
     let index = backup.last.index;
     let last_offset = backup.last.next_offset().prev();
     if options.json {
-        let kept = backup.previous.iter().filter(|_| !options.prune);
         output::print_json(&json!({
             "commit_index": index.0,
             "last_offset": last_offset.0,
             "log_checksum": checksum_text(backup.last.chain()),
             "bytes": backup.bytes,
-            "previous_backups": Vec::from_iter(kept.map(|previous| previous.display().to_string())),
+            "previous_backups": Vec::from_iter(backup.previous.iter().map(|previous| previous.address.display().to_string())),
         }))?;
     } else {
         output::print_stdout(format_args!(
@@ -189,7 +188,7 @@ impl ProgressDisplay {
     }
 }
 
-fn print_notes(backup: &Backup, has_pruned: bool) {
+fn print_notes(backup: &Backup) {
     if let [first, more @ ..] = &backup.repaired[..] {
         let more = if more.is_empty() { String::new() } else { format!(" (and {} more)", more.len()) };
         print_stderr(format_args!(
@@ -201,16 +200,18 @@ fn print_notes(backup: &Backup, has_pruned: bool) {
             "note: the log of this backup can have erased events. Update it when `tercet topic erase` reports that they are gone",
         );
     }
+    for pruned in &backup.pruned {
+        print_stderr(format_args!("deleted the previous backup {}", pruned.address.display()));
+    }
     for previous in &backup.previous {
-        let dir = previous.display();
-        print_stderr(match has_pruned {
-            true => format!("deleted the previous backup {dir}"),
-            false => format!(
-                "warning: the previous backup stays in {dir}. It can have the last copy of events, because a rule was stopped or \
-                 shortened, events were given up, or its history could not be checked. It can also hold erased events. To delete that \
-                 backup, add --prune"
-            ),
-        });
+        let damage =
+            if previous.is_damaged { ", but is damaged; `tercet log verify` shows where" } else { "" };
+        print_stderr(format_args!(
+            "warning: the previous backup stays in {}{damage}. It can have the last copy of events, because a rule was stopped or \
+             shortened, events were given up, or its history could not be checked. It can also hold erased events. To delete that \
+             backup, add --prune",
+            previous.address.display()
+        ));
     }
 }
 

@@ -12,6 +12,7 @@ use tercet::base::prng::Prng;
 
 use super::archive::{has_text, keep_briefly};
 use super::archive_backups::{back_up, client, publish, restore, tercet, wait_archived};
+use super::archive_upgrades::start_old_data;
 use crate::cluster::{TERCET, TestCluster, copy_dir, run, spawn_program, wait_for};
 use crate::needs::{Skip, require, skip};
 
@@ -41,7 +42,9 @@ pub fn list_log_objects(backup: &Path) -> Vec<PathBuf> {
 fn assert_no_garbage(backup: &Path) {
     let names = fs::read_dir(backup.join("objects")).unwrap().map(|entry| entry.unwrap().file_name());
     let stored = BTreeSet::from_iter(names.map(|name| format!("objects/{}", name.display())));
-    assert!(stored.iter().eq(read_manifest(backup).list_keys()), "{stored:?}");
+    let manifest = read_manifest(backup);
+    let keys = manifest.list_keys().into_iter().filter(|key| key.starts_with("objects/"));
+    assert!(stored.iter().eq(keys), "{stored:?}");
 }
 
 /// Events that no compression shrinks, of a quarter MiB each. Each fourth one has the key `fourth`.
@@ -130,7 +133,7 @@ fn update_rewrites_the_part_at_the_start_of_the_log() {
 }
 
 #[test]
-fn erasure_needs_little_free_space() {
+fn erasure_and_prune_need_little_free_space() {
     let cluster = TestCluster::start_with(1, |settings| {
         keep_briefly(settings);
         settings.log.segment_bytes = 64 * MIB;
@@ -143,15 +146,35 @@ fn erasure_needs_little_free_space() {
         let objects = fs::read_dir(backup.join("objects")).unwrap();
         objects.filter_map(|object| object.ok()?.metadata().ok()).map(|metadata| metadata.len()).sum::<u64>()
     };
+    tercet(&cluster, "topic keep noise --for 30d --yes").expect_code(0);
+    assert_eq!(update(&cluster, &backup)["previous_backups"].as_array().unwrap().len(), 1);
     let before = measure();
     tercet(&cluster, "topic erase noise --key fourth --yes").expect_code(0);
+    let prune = format!("backup --prune --update {}", backup.display());
     let peak = std::thread::scope(|scope| {
-        let updating = scope.spawn(|| update(&cluster, &backup));
+        let updating = scope.spawn(|| tercet(&cluster, &prune).expect_code(0));
         std::iter::repeat_with(measure).take_while(|_| !updating.is_finished()).max().unwrap_or(before)
     });
     assert!(peak < before + 32 * MIB, "{peak} after {before}");
     assert!(measure() < 92 * MIB);
     assert!(update(&cluster, &backup)["bytes"].as_u64().unwrap() < MIB);
+}
+
+#[test]
+fn adopted_backup_that_stays_is_hidden_from_old_releases() {
+    let cluster = start_old_data("stopped-rule-c8fbfd8f", keep_briefly);
+    let backup = cluster.path("backup");
+    let previous = backup.join("previous-1");
+    assert_eq!(update(&cluster, &backup)["previous_backups"][0], previous.to_str().unwrap());
+    assert!(!backup.join("identity").exists());
+    run(&["log", "verify", "--data-dir", previous.to_str().unwrap()]).expect_code(0);
+
+    fs::remove_file(backup.join("hard_state")).unwrap();
+    let again = format!("backup --update {}", backup.display());
+    tercet(&cluster, &again).expect_code(0).expect_note("previous-1, but is damaged");
+    tercet(&cluster, &format!("{again} --prune")).expect_code(0);
+    let names = fs::read_dir(&backup).unwrap().map(|entry| entry.unwrap().file_name());
+    assert!(BTreeSet::from_iter(names).iter().eq(["lock", "manifest", "objects"]));
 }
 
 #[test]
