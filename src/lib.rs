@@ -83,12 +83,16 @@ mod modules {
     pub mod raft;
     #[cfg(feature = "node")]
     pub mod runtime;
+    #[cfg(feature = "cli")]
+    pub mod s3;
     #[cfg(feature = "node")]
     pub mod service;
     #[cfg(feature = "node")]
     pub mod stream;
     #[cfg(feature = "node")]
     pub mod tables;
+    #[cfg(feature = "cli")]
+    pub mod web;
 }
 
 #[cfg(feature = "internals")]

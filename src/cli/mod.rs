@@ -1,17 +1,14 @@
 //! The `tercet` command line. Results go to stdout; logs and progress go to stderr.
 //!
 //! This file parses the arguments, runs the command, and turns its failure into one line and an exit code. The commands are in
-//! `commands`, `bench` and `web`. The other modules have the code that commands share.
+//! `commands` and `bench`. The other modules have the code that commands share.
 
 mod args;
 mod bench;
 mod commands;
 mod events;
-mod health;
 pub mod local;
-mod s3;
 mod terminal;
-mod web;
 
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;

@@ -61,7 +61,6 @@ fn describe_all() -> Vec<String> {
 }
 
 /// For a program that reports the unacknowledged work by itself, just before its end. The exit handler then prints nothing.
-#[cfg(feature = "cli")]
 pub(crate) fn take_unacknowledged() -> Vec<String> {
     let texts = describe_all();
     if let Some(mut clients) = lock_unless_forked(&CLIENTS) {

@@ -27,7 +27,6 @@ mod due_time;
 mod end;
 mod error;
 mod exit;
-#[cfg(feature = "cli")]
 mod gateway;
 mod links;
 mod producer_name;
@@ -44,42 +43,30 @@ pub use self::admin::archive::ArchiveState;
 #[cfg(feature = "node")]
 pub(crate) use self::admin::backup::LogSource;
 pub use self::admin::consumers::{ConsumerStatus, WorkerStatus};
-#[cfg(feature = "cli")]
 pub(crate) use self::admin::latency::{Latency, STAGES, SlowEvent};
 pub use self::admin::members::{Member, MemberStep, Members, Producer};
 pub use self::admin::status::{NodeStatus, PeerStatus, StandbyProgress};
 pub use self::admin::topics::TopicStatus;
-#[cfg(feature = "cli")]
 pub(crate) use self::admin::write_times::WindowEnd;
 pub use self::cluster::Cluster;
-#[cfg(feature = "cli")]
 pub(crate) use self::cluster::parse_cluster_id;
 #[cfg(feature = "node")]
 pub(crate) use self::consumer::ERROR_BYTES_MAX;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::due_time::{Due, DueTime, Timing};
-#[cfg(feature = "cli")]
 pub(crate) use self::due_time::{check_timer_name, explain_direct_write, later_table};
-#[cfg(feature = "cli")]
 pub(crate) use self::end::End;
 pub use self::error::Error;
 pub use self::error::kind::ErrorKind;
-#[cfg(feature = "cli")]
 pub(crate) use self::error::texts::{describe_reused_id, describe_reused_sequences};
-#[cfg(feature = "cli")]
 pub(crate) use self::error::warn::take_filter_warning;
-#[cfg(feature = "cli")]
 pub(crate) use self::exit::take_unacknowledged;
 pub use self::exit::wait_for_clients;
-#[cfg(feature = "cli")]
 pub(crate) use self::gateway::counter::{CountedPart, TopicCounter};
-#[cfg(feature = "cli")]
 pub(crate) use self::gateway::pool::{Lease, Permit, Pool};
-#[cfg(feature = "cli")]
 pub(crate) use self::gateway::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::links::Waker;
 pub use self::publisher::{Ack, Caller, Committed, Event, Publisher, Reply, SharedCaller, SharedPublisher};
-#[cfg(feature = "cli")]
 pub(crate) use self::read::explain_start_beyond_end;
 pub use self::read::{LogEnd, Read, ReadFrom, Reading, Reset, ResetTo, Until};
 pub use self::service::ServiceClient;
@@ -90,12 +77,9 @@ pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
 pub use self::table::{
     Change, Lock, Row, Table, TableStatus, Timer, Timers, Transaction, Transactions, Watcher,
 };
-#[cfg(feature = "cli")]
 pub(crate) use self::table::{REPLACED, RowPage, check_table_name};
 pub use self::wait::{Client, Readable, arm, wait};
-#[cfg(feature = "cli")]
 pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport};
-#[cfg(feature = "cli")]
 pub(crate) use crate::protocol::client::{IdsChange, IdsReply};
 
 #[cfg(test)]

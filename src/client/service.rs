@@ -118,7 +118,6 @@ impl ServiceClient {
     }
 
     /// The last event that an answer has included.
-    #[cfg(feature = "cli")]
     pub(crate) const fn last_offset(&self) -> u64 {
         self.seen.0
     }

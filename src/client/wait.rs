@@ -164,7 +164,6 @@ fn wait_with(
 }
 
 /// A gateway takes these from its cluster, so that the simulator can run it.
-#[cfg(feature = "cli")]
 impl super::cluster::Cluster {
     /// Like [`wait`], but through the cluster's `System`.
     pub(crate) fn wait(&self, clients: &mut [&mut dyn Client], timeout: Duration) -> Result<(), Error> {

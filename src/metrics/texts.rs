@@ -2,7 +2,7 @@
 //!
 //! A text is split into the names of several counters: `name.0.first part`, `name.1.second part`, and so on.
 //!
-//! The node splits the name of its service, and problems of the service, the tables or security. `cli/health` joins the parts again.
+//! The node splits the name of its service, and problems of the service, the tables or security. `ops/health` joins the parts again.
 
 const PART_BYTES: usize = 40;
 

@@ -47,7 +47,9 @@ const RULES: &[(&str, &[&str])] = &[
         "backup",
         &["base", "entry", "raft", "stream", "log", "protocol", "archive", "config", "client", "node"],
     ),
-    ("ops", &["base", "entry", "stream", "archive", "client"]),
+    ("ops", &["base", "entry", "stream", "metrics", "archive", "client"]),
+    ("web", &["base", "entry", "metrics", "http", "client", "ops"]),
+    ("s3", &["base", "log", "backup"]),
     ("service", &["base", "entry", "protocol::client", "agent", "client", "node"]),
     (
         "service::test",
@@ -69,7 +71,7 @@ const RULES: &[(&str, &[&str])] = &[
         "cli",
         &[
             "base", "entry", "metrics", "http", "kafka", "log", "archive", "client", "config", "node",
-            "backup", "ops",
+            "backup", "ops", "web", "s3",
         ],
     ),
 ];
@@ -89,6 +91,7 @@ fn violations(source: &Source) -> Vec<String> {
     let module = module_of(&source.path);
     let rules = RULES.iter().filter(|(name, _)| is_within(&module, name));
     let Some((own, allowed)) = rules.max_by_key(|(name, _)| name.len()) else { return Vec::new() };
+    let is_above_the_library = ["cli", "ops", "web"].contains(own);
     let mut found = Vec::new();
     for (number, line) in source.text.lines().enumerate() {
         if line.trim_start().starts_with("//") {
@@ -99,7 +102,7 @@ fn violations(source: &Source) -> Vec<String> {
             // `crate::{a, b}` counts as forbidden, because it hides the names of the modules.
             let path = path.split(|c| !is_path(c)).next().unwrap_or_default();
             let is_public_item = path.chars().next().is_none_or(char::is_uppercase);
-            if own == &"cli" && is_public_item {
+            if is_above_the_library && is_public_item {
                 continue;
             }
             if !is_within(path, own) && !allowed.iter().any(|module| is_within(path, module)) {
@@ -107,7 +110,7 @@ fn violations(source: &Source) -> Vec<String> {
             }
         }
     }
-    if own == &"cli" {
+    if is_above_the_library {
         // It may list public items in braces, but no other modules.
         let lists = source.text.split("use crate::{").skip(1).filter_map(|rest| rest.split(';').next());
         for list in lists.map(|list| format!("crate::{{{list}")) {
@@ -204,12 +207,12 @@ fn find_circles(sources: &[Source]) -> Vec<String> {
     imports.keys().filter_map(find).collect()
 }
 
-/// The two largest commands have folders beside `commands`.
+/// The largest command has a folder beside `commands`.
 fn command_of(module: &str) -> Option<&str> {
     let mut names = module.strip_prefix("cli::")?.split("::");
     match names.next()? {
         "commands" => names.next(),
-        name @ ("bench" | "web") => Some(name),
+        name @ "bench" => Some(name),
         _ => None,
     }
 }
@@ -250,9 +253,9 @@ fn circles_and_imported_commands_are_found() {
         ("src/cli/events.rs", "use super::commands::top::draw;\n// crate::cli::commands::web::Web"),
         ("src/cli/commands/mod.rs", "use self::top::draw;"),
         ("src/cli/commands/top.rs", ""),
-        ("src/cli/web/mod.rs", "use super::commands::top;"),
-        ("src/cli/web/read.rs", "use super::query;\nuse crate::cli::events;"),
-        ("src/cli/web/query.rs", ""),
+        ("src/cli/bench/mod.rs", "use super::commands::top;"),
+        ("src/cli/bench/read.rs", "use super::query;\nuse crate::cli::events;"),
+        ("src/cli/bench/query.rs", ""),
     ];
     let sources = sources.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
     assert_eq!(find_circles(&sources), ["a::x -> a::y -> a::x", "a::y -> a::x -> a::y"]);
@@ -264,7 +267,7 @@ fn circles_and_imported_commands_are_found() {
     let through_parent =
         through_parent.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
     assert_eq!(find_circles(&through_parent)[0], "b -> c -> c::d -> b");
-    let imported = ["cli::events -> cli::commands::top", "cli::web -> cli::commands::top"];
+    let imported = ["cli::events -> cli::commands::top", "cli::bench -> cli::commands::top"];
     assert_eq!(find_command_imports(&sources), imported);
 }
 

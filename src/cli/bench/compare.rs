@@ -15,7 +15,8 @@ use super::setup::{describe_options, read_options};
 use crate::base::files::read_at_most;
 use crate::base::text::shown;
 use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::{output, show};
+use crate::cli::terminal::output;
+use crate::ops::forms::show;
 
 /// A result grows by under 400 bytes for each second, so this is enough for two days.
 const RESULT_BYTES_MAX: u64 = 64 << 20;

@@ -11,8 +11,8 @@ use super::run::Run;
 use super::setup::describe_options;
 use super::target::describe_nodes;
 use super::timeline::Timeline;
-use crate::cli::terminal::show;
 use crate::metrics::{LatencyRecorder, LatencySummary};
+use crate::ops::forms::show;
 
 const STYLE: &str = include_str!("report.css");
 /// The number of points of a curve from 90 % to 99 %, from 99 % to 99.9 %, and so on.

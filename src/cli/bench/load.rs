@@ -22,13 +22,13 @@ use super::target::{KilledLeader, NO_PROGRESS_TIMEOUT, Node, Target, check_trans
 use crate::Cluster;
 use crate::base::checksum::fold64;
 use crate::base::pace::Pace;
-use crate::cli::health::ANSWER_TIMEOUT;
-use crate::cli::health::stages::Stages;
 use crate::cli::local::echo::Echo;
 use crate::cli::local::processes::{self, Interrupts, MachineTicks, Usage};
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
+use crate::ops::health::ANSWER_TIMEOUT;
+use crate::ops::health::stages::Stages;
 
 /// The load begins this long after it is planned, so that its threads have time to start.
 const START_DELAY: Duration = Duration::from_millis(50);

@@ -39,7 +39,7 @@ use crate::cli::local::machine::Environment;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
-use crate::cli::terminal::show;
+use crate::ops::forms::show;
 
 pub fn run(options: &BenchOptions) -> Outcome {
     if let Some(BenchCommand::Compare(options)) = &options.command {

@@ -16,7 +16,8 @@ use super::setup::{Setup, describe_options};
 use super::target::Target;
 use crate::cli::local::machine::{self, Environment, Limits};
 use crate::cli::terminal::exit::Failure;
-use crate::cli::terminal::{output, show};
+use crate::cli::terminal::output;
+use crate::ops::forms::show;
 
 /// How this program was built. `tools/packages/build-pgo` sets the variable.
 const BUILD: &str = match option_env!("TERCET_BUILT_WITH_PGO") {

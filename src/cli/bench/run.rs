@@ -13,11 +13,11 @@ use super::args::BenchOptions;
 use super::delivery::Delivery;
 use super::generator::Measured;
 use super::timeline::Timeline;
-use crate::cli::health::slowest;
-use crate::cli::health::stages::Stages;
 use crate::cli::local::processes::Usage;
-use crate::cli::terminal::show;
 use crate::metrics::{LatencyRecorder, LatencySummary};
+use crate::ops::forms::show;
+use crate::ops::health::slowest;
+use crate::ops::health::stages::Stages;
 
 /// The largest share of missed events in a valid run.
 const MISSED_MAX: f64 = 0.01;

@@ -14,7 +14,6 @@ use super::mix::{KEPT_TOPIC, TOPIC, is_own_topic};
 use super::setup::OwnCluster;
 use crate::base::text::shown;
 use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::health::counter;
 use crate::cli::local::cluster::NodeProcesses;
 use crate::cli::local::echo::Echo;
 use crate::cli::local::processes::{self, Usage};
@@ -23,6 +22,7 @@ use crate::cli::terminal::output;
 use crate::client::ArchiveChange;
 use crate::entry::FOREVER_NS;
 use crate::metrics::names;
+use crate::ops::health::counter;
 use crate::{Cluster, Event, NodeStatus};
 
 /// The timeout of the clients. It also limits the wait for the last acknowledgements, and for a restarted node.

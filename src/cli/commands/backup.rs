@@ -23,14 +23,14 @@ use crate::base::units::{counted, days_text, show_bytes};
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::node::{NodeOptions, check_new_dir, explain_bad_dir_name};
 use crate::cli::args::parse_timeout;
-use crate::cli::events::place::parse_time;
-use crate::cli::health::checksum_text;
-use crate::cli::s3;
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output::{self, print_stderr};
 use crate::config::Settings;
 use crate::entry::{DEAD_LETTERS_PATTERN, FOREVER_NS, is_keep_pattern};
+use crate::ops::forms::place::parse_time;
+use crate::ops::health::checksum_text;
+use crate::s3;
 
 #[derive(Args)]
 pub struct BackupOptions {

@@ -13,12 +13,12 @@ use crate::base::text::shown;
 use crate::base::units::{age_text, days_text};
 use crate::cli::args::connect::{self, ClusterOptions};
 use crate::cli::args::parse_duration;
-use crate::cli::health::{ANSWER_TIMEOUT, counter};
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::client::{IdsChange, IdsReply};
 use crate::metrics::names;
+use crate::ops::health::{ANSWER_TIMEOUT, counter};
 
 #[derive(Args)]
 #[command(

@@ -15,11 +15,11 @@ use crate::base::text::shown;
 use crate::base::units::counted;
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::parse_timeout;
-use crate::cli::health::archive::{count_missing, find_consumer_without_lists};
-use crate::cli::health::standbys::{describe_standby, describe_time, progress_to_json};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
+use crate::ops::health::archive::{count_missing, find_consumer_without_lists};
+use crate::ops::health::standbys::{describe_standby, describe_time, progress_to_json};
 use crate::{Cluster, Error, Incarnation, Member, MemberStep, Members};
 
 #[derive(Subcommand)]

@@ -30,6 +30,7 @@ mod top;
 mod topic;
 mod transaction;
 mod transfer;
+mod web;
 
 use std::path::PathBuf;
 
@@ -62,11 +63,11 @@ use self::top::TopOptions;
 use self::topic::TopicCommand;
 use self::transaction::TransactionOptions;
 use self::transfer::TransferOptions;
+use self::web::WebOptions;
 use super::ExtendNode;
 use super::bench::args::BenchOptions;
 use super::terminal::exit::Outcome;
 use super::terminal::output::stop_blocking_on_stderr;
-use super::web::WebOptions;
 use crate::log::Disk;
 
 /// A replicated, durable event log: stores events in the same order on several nodes.
@@ -208,7 +209,7 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
         Command::Ids(options) => ids::run(&options),
         Command::Status(options) => status::run(&options),
         Command::Top(options) => top::run(&options),
-        Command::Web(options) => super::web::run(&options),
+        Command::Web(options) => web::run(&options),
         Command::Kafka(options) => kafka::run(&options),
         Command::Transfer(options) => transfer::run(&options),
         Command::Service { command } => service::run(&command),

@@ -8,10 +8,10 @@ use clap::{Args, Subcommand};
 use crate::base::text::{escape, shown};
 use crate::base::units::age_text;
 use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::health::lists::{producer_json, producers_json};
 use crate::cli::terminal::exit::Outcome;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
+use crate::ops::health::lists::{producer_json, producers_json};
 use crate::{Cluster, Producer};
 
 #[derive(Subcommand)]

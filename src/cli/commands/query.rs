@@ -16,11 +16,11 @@ use crate::Error;
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::parse_timeout;
-use crate::cli::events::call::with_call;
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::entry::check_id;
+use crate::ops::forms::call::with_call;
 use crate::ops::import::event::id_prefix;
 
 #[derive(Args)]

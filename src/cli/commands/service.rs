@@ -8,10 +8,10 @@ use serde_json::json;
 
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::parse_timeout;
-use crate::cli::health::service::require_state;
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
+use crate::ops::health::service::require_state;
 
 #[derive(Subcommand)]
 pub enum ServiceCommand {

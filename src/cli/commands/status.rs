@@ -11,16 +11,16 @@ use clap::Args;
 
 use crate::base::document::Document;
 use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::health::consumers::ConsumerSummary;
-use crate::cli::health::problems::{Problem, find_problems, storage, write_problem};
-use crate::cli::health::report::status_json;
-use crate::cli::health::service::{can_compare_states, describe_services, require_service};
-use crate::cli::health::standbys::{describe_standbys, role_of};
-use crate::cli::health::tables::require_tables;
-use crate::cli::health::{ANSWER_TIMEOUT, Row, checksum_text, counter, last_jump, no_answer, slowest};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::output;
 use crate::metrics::names;
+use crate::ops::health::consumers::ConsumerSummary;
+use crate::ops::health::problems::{Problem, find_problems, storage, write_problem};
+use crate::ops::health::report::status_json;
+use crate::ops::health::service::{can_compare_states, describe_services, require_service};
+use crate::ops::health::standbys::{describe_standbys, role_of};
+use crate::ops::health::tables::require_tables;
+use crate::ops::health::{ANSWER_TIMEOUT, Row, checksum_text, counter, last_jump, no_answer, slowest};
 use crate::{Cluster, Error, Member, NodeStatus};
 
 /// Without `hash`, the nodes copy their states twice in this time.
@@ -117,7 +117,7 @@ fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
     let answers: Vec<&NodeStatus> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
     let unavailable = |line: String| Err(Failure::new(UNAVAILABLE, line));
     if answers.is_empty() {
-        return Err(no_answer(rows));
+        return Err(no_answer(rows).into());
     }
     if answers.iter().all(|status| status.leader_id.is_none()) {
         let disks = describe_refusals(answers.iter().copied());
@@ -266,7 +266,7 @@ fn to_cells(server: &str, status: &NodeStatus) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::describe_versions;
-    use crate::cli::health::problems::tests::status;
+    use crate::ops::health::problems::tests::status;
     use crate::{NodeRole, NodeStatus};
 
     #[test]

@@ -11,10 +11,10 @@ use serde_json::json;
 use crate::base::text::{escape, shown};
 use crate::base::units::{age_text, utc_text};
 use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::events::rows::timers_json;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
+use crate::ops::forms::rows::timers_json;
 use crate::{DueTime, Timer, Timers};
 
 /// The table shows this many bytes of each body.

@@ -8,10 +8,10 @@ use clap::Args;
 
 use crate::cli::args::connect::{self, ClusterOptions};
 use crate::cli::events::import::open_input;
-use crate::cli::events::transaction::{JSON_BYTES_MAX, Stored, commit, parse, to_json};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
+use crate::ops::forms::transaction::{JSON_BYTES_MAX, Stored, commit, parse, to_json};
 use crate::ops::import::event::id_prefix;
 
 const INPUT_HELP: &str = r#"The input is one JSON object. Only `events` is required:

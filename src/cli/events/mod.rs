@@ -1,9 +1,4 @@
-//! The input and output of events: for `publish`, `subscribe`, `consumer`, `table`, `transaction` and `web`.
+//! What the commands that publish many lines share: their progress, their messages, and the log of acknowledgements.
 
 pub mod ack_log;
-pub mod call;
 pub mod import;
-pub mod place;
-pub mod print;
-pub mod rows;
-pub mod transaction;

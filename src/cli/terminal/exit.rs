@@ -8,6 +8,8 @@ use super::output::print_stderr;
 use crate::ErrorKind;
 use crate::backup::{BackupError, StoreError};
 use crate::base::text::shown;
+use crate::ops::forms::place::BadPlace;
+use crate::ops::health::Unhealthy;
 
 pub const FAILED: u8 = 1;
 /// Bad arguments, configuration or environment.
@@ -120,6 +122,18 @@ impl From<StoreError> for Failure {
             StoreError::Failed(_) => FAILED,
         };
         Self::new(code, error)
+    }
+}
+
+impl From<BadPlace> for Failure {
+    fn from(error: BadPlace) -> Self {
+        Self::usage(error)
+    }
+}
+
+impl From<Unhealthy> for Failure {
+    fn from(error: Unhealthy) -> Self {
+        Self::new(if matches!(error, Unhealthy::NoAnswer(_)) { UNAVAILABLE } else { FAILED }, error)
     }
 }
 

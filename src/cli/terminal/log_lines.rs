@@ -184,7 +184,7 @@ fn to_json(node_id: NodeId, level: &str, message: &str) -> String {
         let role = if is_leader { "leader" } else { "follower" };
         format!(",\"role\":\"{role}\",\"term\":{term}")
     });
-    let message = super::json::to_json_line(&Value::from(message));
+    let message = crate::ops::forms::json::to_json_line(&Value::from(message));
     let message = String::from_utf8_lossy(message.trim_ascii_end());
     format!(
         "{{\"time\":\"{time}\",\"level\":\"{level}\",\"node_id\":{node_id}{leadership},\"message\":{message}}}"

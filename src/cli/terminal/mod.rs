@@ -4,8 +4,6 @@ pub mod exit;
 pub mod heap;
 pub mod inherited;
 pub mod interrupt;
-pub mod json;
 pub mod log_lines;
 pub mod output;
-pub mod show;
 mod streams;

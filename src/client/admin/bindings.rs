@@ -35,7 +35,6 @@ impl Admin {
     }
 }
 
-#[cfg(feature = "cli")]
 impl crate::client::cluster::Cluster {
     pub(crate) fn fetch_binding(&self, name: &str) -> Result<ConsumerBinding<'static>, Error> {
         crate::client::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;

@@ -217,7 +217,6 @@ impl Cluster {
     }
 
     /// The consumers and partitions that may read a topic, with their positions.
-    #[cfg(feature = "cli")]
     pub(crate) fn list_consumers_of(&self, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
         let mut admin = Admin::new(self)?;
         let mut all: Vec<ConsumerStatus> = Vec::new();

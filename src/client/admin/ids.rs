@@ -31,7 +31,6 @@ impl Cluster {
             .ask(|request_id, _| ClientMessage::ChangeIds { request_id, change }, judge_rule_change)
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) fn list_ids(&self) -> Result<crate::protocol::client::IdsReply<'static>, Error> {
         Admin::new(self)?.ask(
             |request_id, _| ClientMessage::ListIds { request_id },

@@ -243,7 +243,6 @@ impl Cluster {
     }
 
     /// Like `remove_member`, even if the other voters lack archived events that this node has.
-    #[cfg(feature = "cli")]
     pub(crate) fn remove_member_anyway(&self, node: u16) -> Result<Members, Error> {
         self.remove_with(node, ChangeKind::RemoveAnyway)
     }
@@ -352,7 +351,6 @@ impl Cluster {
     }
 
     /// Tries a request that only an administrator may send.
-    #[cfg(feature = "cli")]
     pub(crate) fn is_administrator(&self) -> Result<bool, Error> {
         // Only a client with a certificate has limited permissions.
         if self.credentials.is_none() {

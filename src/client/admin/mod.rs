@@ -12,10 +12,8 @@ pub(super) mod backup;
 mod bindings;
 pub(super) mod consumers;
 mod ids;
-#[cfg(feature = "cli")]
 pub(super) mod latency;
 pub(super) mod members;
-#[cfg(feature = "cli")]
 mod states;
 pub(super) mod status;
 pub(super) mod topics;

@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::base::ids::{ClusterId, Offset};
-#[cfg(feature = "cli")]
 use crate::client::cluster::Server;
 use crate::client::cluster::{Cluster, explain_other_id};
 use crate::client::error::Error;
@@ -276,14 +275,12 @@ impl Cluster {
     }
 
     /// Finds the leader, and asks it for its status. Fails if no leader answers in time.
-    #[cfg(feature = "cli")]
     pub(crate) fn leader_status(&self) -> Result<NodeStatus, Error> {
         super::Admin::new(self)?.leader_status()
     }
 
     /// Like [`status`](Self::status), but with all servers. Those that answer have an address, the others are named as in
     /// the list.
-    #[cfg(feature = "cli")]
     #[expect(clippy::type_complexity, reason = "an alias would only hide it")]
     pub(crate) fn status_by_name(&self) -> Result<Vec<(String, Result<NodeStatus, Error>)>, Error> {
         let name = |server: &Server, address: Option<SocketAddr>, is_answer| match address {

@@ -102,7 +102,6 @@ impl Cluster {
     }
 
     /// Whether this client may read all topics. False also if the request fails.
-    #[cfg(feature = "cli")]
     pub(crate) fn may_read_all(&self) -> bool {
         Admin::new(self).is_ok_and(|mut admin| admin.may_read_all())
     }

@@ -27,7 +27,6 @@ use crate::client::cluster::check::Check;
 use crate::client::error::warn::warn;
 use crate::net::{CredentialFiles, Credentials, LookUp, look_up};
 
-#[cfg(feature = "cli")]
 use crate::base::settings::SecuritySettings;
 
 /// Once one server has an address, the lookups of the others have this much more time.
@@ -371,7 +370,6 @@ impl Cluster {
     }
 
     /// Uses the certificate of a node, if it has one.
-    #[cfg(feature = "cli")]
     pub(crate) fn with_certificate_of(self, node: &SecuritySettings) -> Result<Self, Error> {
         match CredentialFiles::of_node(node) {
             Some(files) => self.with_credentials(files),

@@ -51,7 +51,6 @@ impl Publisher {
     }
 
     /// Stores the event together with a row, if the row's key has this version. False: nothing is stored.
-    #[cfg(feature = "cli")]
     pub(crate) fn publish_with_row(
         &self,
         event: Event<'_>,

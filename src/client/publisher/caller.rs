@@ -77,7 +77,6 @@ impl Publisher {
     }
 }
 
-#[cfg(feature = "cli")]
 impl crate::client::cluster::Cluster {
     /// A caller with a random name. A bad name of the service opens no producer.
     pub(crate) fn anonymous_caller(&self, service: &str) -> Result<Caller, Error> {
@@ -185,13 +184,11 @@ impl Caller {
     }
 
     /// Closes the caller without waiting, for programs that report by themselves what is left.
-    #[cfg(feature = "cli")]
     pub(crate) fn abandon(self) {
         self.publisher.abandon();
     }
 
     /// Frees the buffers of answered calls, for a program with many callers.
-    #[cfg(feature = "cli")]
     pub(crate) fn free_memory(&self) {
         self.publisher.free_memory();
     }

@@ -18,7 +18,6 @@ pub(super) mod event;
 mod outbox;
 mod pending;
 mod refusals;
-#[cfg(feature = "cli")]
 mod relay;
 mod repetition;
 mod shared;
@@ -320,14 +319,12 @@ impl Publisher {
     }
 
     /// The index of the entry that has created the producer. Earlier events with its name are those of a deleted producer.
-    #[cfg(feature = "cli")]
     pub(crate) fn creation_index(&self) -> u64 {
         // The index serves as the id. A publisher without an identity gets no acknowledgements, so it has no duplicates to compare.
         self.identity().ok().flatten().map_or(0, |(producer_id, _)| producer_id.0)
     }
 
     /// The id of the producer, and the epoch of this publisher. `None` while it opens the producer again.
-    #[cfg(feature = "cli")]
     pub(crate) fn identity(
         &self,
     ) -> Result<Option<(crate::base::ids::ProducerId, crate::base::ids::Epoch)>, Error> {
@@ -335,7 +332,6 @@ impl Publisher {
     }
 
     /// Frees the buffers of acknowledged events, for a program with many publishers.
-    #[cfg(feature = "cli")]
     pub(crate) fn free_memory(&self) {
         if let Ok(mut engine) = self.handle.lock() {
             engine.queue.requests.outbox.spare = Vec::new();
@@ -344,7 +340,6 @@ impl Publisher {
 
     /// Whether a node's refusal has ended this publisher before anything was written. True only if all events have the same
     /// topic: a node decides the same for each of them until the connection closes.
-    #[cfg(feature = "cli")]
     pub(crate) fn has_written_nothing(&self) -> bool {
         let Ok(engine) = self.handle.lock() else { return false };
         engine.queue.requests.may_reopen && matches!(engine.queue.fatal(), Some(Error::Refused { .. }))
@@ -480,7 +475,6 @@ impl Cluster {
         format!("{owner}anonymous-{high:016x}{low:016x}")
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) fn publisher_for_tables(&self) -> Result<Publisher, Error> {
         self.open_for_tables(&self.random_producer_name())
     }

@@ -171,7 +171,6 @@ impl Cluster {
     }
 
     /// Starts at the oldest event from which on none of this filter is missing. Unlike `earliest`, that can skip stored events.
-    #[cfg(feature = "cli")]
     pub(crate) fn subscribe_after_gaps(&self, filter: &str) -> Result<Subscriber, Error> {
         let from = ReadFrom::Passing(StartAt::Earliest, Passing::NONE);
         Ok(self.open_read(&Read::new(&[filter], from))?.subscriber)

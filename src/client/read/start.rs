@@ -18,7 +18,6 @@ pub(super) fn explain_losses(lost: &[Span]) -> Option<String> {
     ))
 }
 
-#[cfg(feature = "cli")]
 mod since {
     use std::time::SystemTime;
 

@@ -407,7 +407,6 @@ impl Feed {
     }
 
     /// Like `take_event`, but moves only if `take` returns true.
-    #[cfg(feature = "cli")]
     pub(super) fn offer_event(&mut self, take: impl FnOnce(StoredEvent<'_>) -> bool) -> Option<bool> {
         let current = self.current.as_mut()?;
         let (event, _) = next_checked(&self.frame[current.at..current.end])?;

@@ -266,7 +266,6 @@ impl Subscriber {
     }
 
     /// Shows `take` the next event, without waiting, and returns its answer. If that is false, the event comes again.
-    #[cfg(feature = "cli")]
     pub(crate) fn offer(
         &mut self,
         take: impl FnOnce(StoredEvent<'_>) -> bool,

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) use self::os::Os;
-#[cfg(feature = "cli")]
 pub(crate) use self::os::boot_ns;
 pub(super) use self::spin::{spin_until, wait_for_any};
 use crate::base::clock::Clock;

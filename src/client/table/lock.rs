@@ -418,7 +418,6 @@ impl Lock {
     }
 
     /// Waits until the boot time at which the lock ends differs from `known_ns`, and returns it. `None`: it is lost or released.
-    #[cfg(feature = "cli")]
     pub(crate) fn wait_for_renewal(&self, known_ns: Option<u64>) -> Option<u64> {
         let find = |state: &State| (!self.lease.remaining(state).is_zero()).then_some(state.until_ns);
         self.lease.wait(Duration::MAX, |state| find(state).is_none_or(|until_ns| Some(until_ns) != known_ns));

@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::lock::Lock;
-#[cfg(feature = "cli")]
 pub use self::pool::REPLACED;
 use self::pool::TablePool;
 use self::read::RowReader;
@@ -156,7 +155,6 @@ impl Cluster {
         tables.into_iter().map(|table| table.name).find(|name| is_read(name))
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) fn find_read_table(&self, filters: &[&str]) -> Option<String> {
         let filter = super::subscriber::filter::Filter::parse(filters).ok()?;
         self.find_table(|name| filter.matches(name))
@@ -173,7 +171,6 @@ impl Cluster {
     }
 
     /// All consumers that have a state.
-    #[cfg(feature = "cli")]
     pub(crate) fn list_state_owners(&self) -> Result<Vec<crate::protocol::client::Owner>, Error> {
         Ok(RowReader::new(self)?.list_owners()?.items)
     }
@@ -223,7 +220,6 @@ impl Table {
         })
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) fn set_trace(&mut self, trace: Option<Trace>) {
         self.trace = trace;
     }

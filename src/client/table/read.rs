@@ -102,7 +102,6 @@ impl RowReader {
     }
 
     /// All consumers that have a state.
-    #[cfg(feature = "cli")]
     pub fn list_owners(&mut self) -> Result<ListPage<crate::protocol::client::Owner>, Error> {
         self.ask(TableRead::new(ReadKind::Owners, "", &[]), None, |answer, _| ListPage::decode(answer))
     }

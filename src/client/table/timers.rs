@@ -103,7 +103,6 @@ impl Timers {
     }
 
     /// The first timers whose names begin with `prefix`, ordered by topic and name.
-    #[cfg(feature = "cli")]
     pub(crate) fn find(&self, filter: &str, prefix: &[u8], count_max: usize) -> Result<Vec<Timer>, Error> {
         let filter = self.check_filter(filter)?;
         let mut timers = Vec::new();

@@ -187,7 +187,6 @@ impl Transaction {
     }
 
     /// Gives each write the trace, unless the writes would then be too large.
-    #[cfg(feature = "cli")]
     pub(crate) fn add_trace(&mut self, trace: &crate::entry::Trace) {
         let traced = trace.list_forms().find_map(|form| self.list_attributes_with(&form));
         self.writes
@@ -197,7 +196,6 @@ impl Transaction {
     }
 
     /// The attributes of each write with this trace. `None`: the writes would be too large.
-    #[cfg(feature = "cli")]
     fn list_attributes_with(&self, trace: &crate::entry::Trace) -> Option<Vec<OwnedAttributes>> {
         // Committing adds a header and some attributes to each write.
         const OVERHEAD_BYTES: usize = 512;

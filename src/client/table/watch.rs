@@ -147,7 +147,6 @@ fn change_of(event: &StoredEvent<'_>, prefix: &[u8]) -> Option<Change> {
     key.starts_with(prefix).then(|| event.change())?
 }
 
-#[cfg(feature = "cli")]
 impl Change {
     /// The change that an event is, if its key begins with `prefix`.
     pub(crate) fn find(event: &StoredEvent<'_>, prefix: &[u8]) -> Option<Self> {

@@ -124,7 +124,7 @@ fn alerts_and_dashboard_use_existing_metrics_and_playbooks() {
     for playbook in words(&alerts, "docs/playbooks/", |c| c.is_ascii_alphanumeric() || "/.-".contains(c)) {
         read(playbook);
     }
-    let problems = read("src/cli/health/problems/mod.rs") + &read("src/cli/health/standbys.rs");
+    let problems = read("src/ops/health/problems/mod.rs") + &read("src/ops/health/standbys.rs");
     let quoted = problems.split('"').filter(|text| text.ends_with(".md"));
     quoted.for_each(|name| drop(read(&format!("docs/playbooks/{name}"))));
 }

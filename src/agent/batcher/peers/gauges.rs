@@ -1,7 +1,7 @@
 //! The metrics of each peer: its connection, lag, round trip and clock offset.
 //!
 //! This file registers them, and computes the clock offset. `batcher/status/gauges.rs` sets the other gauges. The offset is only for
-//! `/metrics` and for the warnings of `cli/health`.
+//! `/metrics` and for the warnings of `ops/health`.
 
 use std::collections::VecDeque;
 

@@ -12,10 +12,11 @@ use crate::ReadFrom;
 use crate::base::text::{escape, shown};
 use crate::base::units::age_text;
 use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::health::lists::{consumer_json, consumer_with_workers_json, consumers_json};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
+use crate::ops::forms::place::{check_place, parse_place};
+use crate::ops::health::lists::{consumer_json, consumer_with_workers_json, consumers_json};
 use crate::ops::retry::{Retried, retry};
 use crate::{Cluster, ConsumerStatus, Reset, ResetTo};
 
@@ -162,7 +163,7 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         state,
         force,
     } = options;
-    let start = to.as_deref().filter(|to| *to != "next").map(|to| ReadFrom::parse("--to", to)).transpose()?;
+    let start = to.as_deref().filter(|to| *to != "next").map(|to| parse_place("--to", to)).transpose()?;
     let cluster = cluster(options)?;
     let to = match start {
         Some(ReadFrom::Time(time)) if time > SystemTime::now() => {
@@ -170,7 +171,7 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
                 "the time in --to is in the future; use latest to continue with the next event",
             ));
         }
-        Some(start) => ResetTo::Start(start.check(&cluster)?),
+        Some(start) => ResetTo::Start(check_place(start, &cluster)?),
         None if to.is_some() => ResetTo::Next,
         None => ResetTo::Same,
     };

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use super::check::Check;
 use crate::base::address::Address;
-use crate::cli::terminal::show;
 use crate::metrics::{LatencyRecorder, LatencySummary};
+use crate::ops::forms::show;
 
 const CONNECTIONS: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(1);

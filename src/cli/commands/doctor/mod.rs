@@ -25,10 +25,11 @@ use crate::base::document::Document;
 use crate::cli::args::node;
 use crate::cli::local::machine::Limits;
 use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::{output, show};
+use crate::cli::terminal::output;
 use crate::config::Settings;
 use crate::metrics::LatencySummary;
 use crate::node::check_security;
+use crate::ops::forms::show;
 
 #[derive(Args)]
 #[command(

@@ -11,12 +11,12 @@ use serde_json::{Map, Value, json};
 use crate::archive::KeepFilter;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::counted;
-use crate::cli::events::print::attributes_json;
-use crate::cli::health::checksum_text;
 use crate::entry::{
     Comparison, Configuration, ConsumerPosition, EntryKind, EntryView, EventView, EventsView, Jump, LogStart,
     PositionsView, ProducerRef, StatePart,
 };
+use crate::ops::forms::print::attributes_json;
+use crate::ops::health::checksum_text;
 
 const SHOWN_CHARS: usize = 100;
 
@@ -38,7 +38,7 @@ impl<W: Write> Dump<W> {
             return;
         }
         let printed = if self.json {
-            crate::cli::terminal::json::write_json_line(
+            crate::ops::forms::json::write_json_line(
                 &mut self.out,
                 &to_json(entry, commit_hint, &mut self.erasures),
             )

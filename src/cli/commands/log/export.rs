@@ -11,9 +11,9 @@ use std::sync::Arc;
 use crate::StoredEvent;
 use crate::archive::{Archived, KeepFilter};
 use crate::base::units::counted;
-use crate::cli::events::print::Printer;
 use crate::cli::terminal::output::print_stderr;
 use crate::entry::{ArchiveRules, EntryView};
+use crate::ops::forms::print::Printer;
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
 /// the error.

@@ -13,13 +13,13 @@ use crate::backup::{self, ArchiveNeeds, Input, Lineage, check_origins, gaps_befo
 use crate::base::ids::LogIndex;
 use crate::base::units::counted;
 use crate::cli::local::verify::check;
-use crate::cli::s3::{is_address, open_input};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output;
 use crate::entry::Span;
 use crate::log::layout::{LOCK_NAME, group_dir};
 use crate::log::{Disk, RealDisk, read_checkpoints, read_entries, read_first_offset};
 use crate::node::{GROUP, NO_NODE, NodeFailure};
+use crate::s3::{is_address, open_input};
 
 #[derive(Args)]
 pub struct ImportOptions {

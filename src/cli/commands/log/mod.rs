@@ -23,12 +23,12 @@ use crate::archive::KeepFilter;
 use crate::backup::{ArchiveNeeds, Input, PointSearch, Until, read_options};
 use crate::base::ids::Offset;
 use crate::cli::local::verify::{CheckError, check};
-use crate::cli::s3::open_input;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output::{self, is_broken_pipe};
 use crate::entry::Span;
 use crate::log::layout::HARD_STATE_NAME;
 use crate::log::{LogError, LostRun, VerifyReport, read_checkpoints};
+use crate::s3::open_input;
 
 #[derive(Subcommand)]
 pub enum LogCommand {

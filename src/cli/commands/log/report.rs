@@ -9,8 +9,8 @@ use super::{LogError, LostRun, VerifyReport};
 use crate::backup::{NoPoint, Point};
 use crate::base::ids::EntryId;
 use crate::base::limits::NODE_ID_MAX;
-use crate::cli::health::checksum_text;
 use crate::cli::local::verify::CheckError;
+use crate::ops::health::checksum_text;
 
 fn id_json(id: EntryId) -> Value {
     json!({ "term": id.term.0, "index": id.index.0 })

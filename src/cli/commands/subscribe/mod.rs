@@ -24,8 +24,6 @@ use self::source::Source;
 use self::start::wait_for_start;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::{parse_attribute, parse_base64};
-use crate::cli::events::place::parse_end_time;
-use crate::cli::events::print::Printer;
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output::{
@@ -34,6 +32,8 @@ use crate::cli::terminal::output::{
 };
 use crate::client::{End, explain_start_beyond_end};
 use crate::entry::KEY_ATTRIBUTE;
+use crate::ops::forms::place::{check_place, parse_end_time, parse_place};
+use crate::ops::forms::print::Printer;
 use crate::{Cluster, ErrorKind, ReadFrom};
 
 #[derive(Args)]
@@ -137,7 +137,7 @@ const SETTLE_TIME: Duration = Duration::from_millis(100);
 
 pub fn run(options: &SubscribeOptions) -> Outcome {
     crate::cli::terminal::heap::keep_freed_memory();
-    let from = ReadFrom::parse("--from", options.from.as_deref().unwrap_or("earliest"))?;
+    let from = parse_place("--from", options.from.as_deref().unwrap_or("earliest"))?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet subscribe", NO_PROGRESS_TIMEOUT)?;
     // Otherwise the library would print these warnings as lines of a log.
     options
@@ -159,7 +159,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let from = from.check(&cluster)?;
+    let from = check_place(from, &cluster)?;
     interrupt.check()?;
     let (mut source, end) = Source::open(options, &cluster, from)?;
     interrupt.add_waker(source.waker());

@@ -20,13 +20,13 @@ use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::base::text::{escape, shown, write_escaped};
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::{parse_delay, parse_timeout};
-use crate::cli::events::place::parse_due_time;
-use crate::cli::events::rows::{RowJson, write_change, write_row};
-use crate::cli::health::tables::{ListedTable, TableList, TablesSize};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
-use crate::cli::terminal::json::write_json_line;
 use crate::cli::terminal::output;
+use crate::ops::forms::json::write_json_line;
+use crate::ops::forms::place::parse_due_time;
+use crate::ops::forms::rows::{RowJson, write_change, write_row};
+use crate::ops::health::tables::{ListedTable, TableList, TablesSize};
 use crate::{Change, Cluster, DueTime};
 
 /// `watch` prints its buffer when the buffer has this size, or when no further change is ready.

@@ -10,13 +10,14 @@ use ratatui::text::{Line, Text};
 use ratatui::widgets::Sparkline;
 
 use crate::NodeStatus;
-use crate::cli::health::consumers::ConsumerSummary;
-use crate::cli::health::sample::{History, RatePoint, Sample};
-use crate::cli::health::stages::Stages;
-use crate::cli::health::standbys::{describe_standbys, role_of};
-use crate::cli::health::{Row, counter, peer_counter, slowest};
-use crate::cli::terminal::{output, show};
+use crate::cli::terminal::output;
 use crate::metrics::names;
+use crate::ops::forms::show;
+use crate::ops::health::consumers::ConsumerSummary;
+use crate::ops::health::sample::{History, RatePoint, Sample};
+use crate::ops::health::stages::Stages;
+use crate::ops::health::standbys::{describe_standbys, role_of};
+use crate::ops::health::{Row, counter, peer_counter, slowest};
 
 const HEADER: Style = Style::new().add_modifier(Modifier::DIM);
 const PROBLEM: Style = Style::new().fg(Color::Red);

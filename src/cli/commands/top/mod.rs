@@ -18,11 +18,11 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers
 use crate::Cluster;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::parse_timeout;
-use crate::cli::health::sample::{History, Sample};
-use crate::cli::health::{ANSWER_TIMEOUT, no_answer};
 use crate::cli::terminal::exit::{Failure, INTERRUPTED, Outcome};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
+use crate::ops::health::sample::{History, Sample};
+use crate::ops::health::{ANSWER_TIMEOUT, no_answer};
 
 #[derive(Args)]
 pub struct TopOptions {
@@ -114,7 +114,7 @@ fn print_once(cluster: &Cluster, interval: Duration) -> Outcome {
     history.add(Sample::take(cluster)?);
     output::print_stdout(format_args!("{}\n", draw_text(&history, PRINTED_WIDTH, PRINTED_HEIGHT)))?;
     match history.last.filter(|sample| sample.answers().next().is_none()) {
-        Some(sample) => Err(no_answer(&sample.rows)),
+        Some(sample) => Err(no_answer(&sample.rows).into()),
         None => Ok(ExitCode::SUCCESS),
     }
 }

@@ -13,13 +13,13 @@ use crate::base::text::shown;
 use crate::base::units::{counted, days_text, size_text, utc_text};
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::args::parse_base64;
-use crate::cli::health::counter;
 use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::cli::terminal::output;
 use crate::client::ArchiveState;
 use crate::entry::{ERASURES_TOPIC, Erasure, HIDING_SINCE, validate_topic};
 use crate::metrics::names;
 use crate::ops::erase::{self, Found, Rows, Target};
+use crate::ops::health::counter;
 use crate::{Cluster, Error, Event};
 
 /// A retry must not bring an erased event back. But a user who erases a faulty import expects that a second import stores it again.

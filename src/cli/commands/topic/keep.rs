@@ -20,7 +20,6 @@ use crate::base::text::{escape, shown};
 use crate::base::units::{counted, days_text, show_bytes};
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::args::parse_delay;
-use crate::cli::health::archive::{ArchiveList, count_missing};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output;
 use crate::client::{ArchiveChange, ArchiveState};
@@ -29,6 +28,7 @@ use crate::entry::{
 };
 use crate::kafka::gateway::{disown_rule, read_wanted_ages};
 use crate::kafka::wire::is_valid_topic;
+use crate::ops::health::archive::{ArchiveList, count_missing};
 use crate::{Cluster, Error};
 
 /// The longest wait for each answer about the events of a rule. A change doesn't depend on these answers, because the change
@@ -86,7 +86,7 @@ pub fn describe_age(age_ns: u64) -> String {
 
 /// A restore replaces the operator's own rule for `*`. To stop the restore's rule would stop that rule too.
 fn check_rule_before_restore(cluster: &Cluster) -> Result<(), Failure> {
-    match crate::cli::health::counter(
+    match crate::ops::health::counter(
         &cluster.leader_status()?,
         crate::metrics::names::RESTORE_RULE_AGE_BEFORE_NS,
     ) {

@@ -14,10 +14,10 @@ use crate::base::text::escape;
 use crate::base::units::age_text;
 use crate::base::units::show_bytes;
 use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::health::lists::{topic_idle, topics_json};
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
+use crate::ops::health::lists::{topic_idle, topics_json};
 use crate::{Cluster, TopicStatus};
 
 #[derive(Subcommand)]

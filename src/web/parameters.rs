@@ -7,9 +7,9 @@ use std::str::FromStr;
 use super::error::WebError;
 use crate::DueTime;
 use crate::base::text::shown;
-use crate::cli::args::parse_delay;
-use crate::cli::events::place::parse_due_time;
 use crate::http::Request;
+use crate::ops::forms::place::parse_due_time;
+use crate::ops::forms::values::parse_delay;
 
 /// The parameters of the query that were not read yet.
 pub struct Parameters {

@@ -10,9 +10,9 @@ use std::io::{self, Write};
 use serde_json::{Map, Value};
 
 use super::JSON;
-use crate::cli::terminal::exit::{Failure, UNAVAILABLE, USAGE};
-use crate::cli::terminal::json::to_json_line;
 use crate::http::{Exchange, Stream};
+use crate::ops::forms::json::to_json_line;
+use crate::ops::forms::place::BadPlace;
 use crate::{Error, ErrorKind};
 
 pub const TOO_LARGE: &str = "413 Content Too Large";
@@ -139,15 +139,9 @@ fn to_line(kind: &str, text: &str, mut fields: Map<String, Value>) -> Vec<u8> {
     to_json_line(&fields.into())
 }
 
-/// A `Failure` no longer has the original `Error`, so it gets the general status of its kind.
-impl From<Failure> for WebError {
-    fn from(failure: Failure) -> Self {
-        let kind = failure.kind.unwrap_or(match failure.code {
-            USAGE => ErrorKind::BadInput,
-            UNAVAILABLE => ErrorKind::Unavailable,
-            _ => ErrorKind::System,
-        });
-        Self::new(status(kind), &format!("{kind:?}"), failure.line)
+impl From<BadPlace> for WebError {
+    fn from(error: BadPlace) -> Self {
+        Self::bad_input(error.to_string())
     }
 }
 

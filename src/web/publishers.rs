@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::error::WebError;
+use super::interrupt::Interrupt;
 use super::source::Source;
 use super::upload::Budgets;
 use crate::base::limits::ABANDONED_AFTER_NS;
 use crate::base::text::shown;
-use crate::cli::terminal::interrupt::Interrupt;
 use crate::client::{Lease, Pool};
 use crate::entry::ID_ATTRIBUTE;
 use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher, Timing};

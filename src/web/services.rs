@@ -14,8 +14,8 @@ use super::publishers::{Publishers, is_safe_to_repeat};
 use super::trace::read_trace;
 use super::upload::{check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, QUERY_BYTES_MAX};
-use crate::cli::events::call::with_call;
 use crate::http::Exchange;
+use crate::ops::forms::call::with_call;
 use crate::{Caller, Cluster, Error, Event, Reply, ServiceClient};
 
 /// The maximum number of clients for queries that keep their connections between requests.

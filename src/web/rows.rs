@@ -14,9 +14,10 @@ use super::read::{EVENT_SOURCE_TIMEOUT, EVENT_STREAM, Output, Permit, Range, Str
 use super::selection::Selection;
 use super::tables::Tables;
 use crate::base::limits::KEY_BYTES_MAX;
-use crate::cli::events::rows::{write_change, write_row};
 use crate::client::RowPage;
 use crate::http::{Exchange, Request};
+use crate::ops::forms::place::parse_place;
+use crate::ops::forms::rows::{write_change, write_row};
 use crate::{Change, Cluster, Row, StartAt, Subscriber};
 use crate::{ReadFrom, Until};
 
@@ -69,7 +70,7 @@ pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Stre
         return Err(WebError::bad_input("a stream has all rows; remove count and after, or follow"));
     }
 
-    let from = parameters.take("from").map(|from| ReadFrom::parse("from", &from)).transpose()?;
+    let from = parameters.take("from").map(|from| parse_place("from", &from)).transpose()?;
     if from.is_some_and(|from| !matches!(from, ReadFrom::At(StartAt::Offset(_) | StartAt::Latest))) {
         return Err(WebError::bad_input(
             "bad from: deleted changes would be missing; use an offset, or leave it out for all rows",
@@ -77,7 +78,7 @@ pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Stre
     }
     let from = match exchange.request.header("last-event-id").filter(|id| is_event_source && !id.is_empty()) {
         Some(NO_POSITION) => None,
-        Some(id) => Some(ReadFrom::parse("Last-Event-ID", id)?),
+        Some(id) => Some(parse_place("Last-Event-ID", id)?),
         None => from,
     };
     let range = Range::endless(parameters.take_flag_or("keep_alive", true)?);

@@ -19,25 +19,23 @@ use parking_lot::{Condvar, Mutex};
 
 use super::LINES;
 use super::error::{STOPS, WebError};
+use super::interrupt::Interrupt;
 use super::parameters::Parameters;
 use super::search::{search_backwards, search_forwards};
 use super::selection::{Selection, add_warning, add_warnings};
 use crate::base::text::shown;
-use crate::cli::events::place::{Bookmark, parse_end_time};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output::print_stderr;
 use crate::client::WindowEnd;
 use crate::entry::explain_foreign_wildcard;
 use crate::http::{Exchange, Stream};
-use crate::node::raise_file_limit;
+use crate::ops::forms::place::{Bookmark, parse_end_time, parse_place};
 use crate::{Cluster, LogEnd, Position, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until};
 
 /// The maximum number of answers that follow the log, which means that they wait for new events.
 const STREAMS_MAX: usize = 128;
 /// The maximum number of all answers with events. Their clients can stall for ever, so connections must remain for other requests.
-const READERS_MAX: usize = 224;
+pub const READERS_MAX: usize = 224;
 /// A reader needs its client's connection, a connection to a node, and four descriptors for waiting.
-const READER_DESCRIPTORS: usize = 6;
+pub const READER_DESCRIPTORS: usize = 6;
 /// The maximum number of parallel searches. Each search keeps its answer in memory.
 const SEARCHES_MAX: usize = 4;
 /// How long a search waits for its turn.
@@ -93,16 +91,7 @@ pub struct ReadPermits<'a> {
 }
 
 impl Streams {
-    /// Readers get 3/4 of the descriptors, so that other requests find some.
-    pub fn new(interrupt: Interrupt) -> Self {
-        let files = raise_file_limit();
-        let readers_max = READERS_MAX.min(files / 4 * 3 / READER_DESCRIPTORS);
-        if readers_max < READERS_MAX {
-            print_stderr(format_args!(
-                "warning: the limit of open files ({files}) allows only {readers_max} readers instead of {READERS_MAX}; raise it \
-                 (`ulimit -n`, or LimitNOFILE in systemd)"
-            ));
-        }
+    pub fn new(readers_max: usize, interrupt: Interrupt) -> Self {
         Self { readers_max, interrupt, ..Self::default() }
     }
 
@@ -190,7 +179,7 @@ pub fn read(exchange: &mut Exchange, cluster: &Cluster, streams: &Streams) -> Re
         add_warning(exchange, &mistake);
     }
     let from = parameters.take("from");
-    let from = from.map(|from| ReadFrom::parse("from", &from)).transpose()?;
+    let from = from.map(|from| parse_place("from", &from)).transpose()?;
     if let Some(count) = parameters.take_number("first")? {
         parameters.finish()?;
         let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
@@ -200,7 +189,7 @@ pub fn read(exchange: &mut Exchange, cluster: &Cluster, streams: &Streams) -> Re
     let before = parameters.take("before");
     if last.is_some() || before.is_some() {
         parameters.finish()?;
-        let before = before.map(|before| ReadFrom::parse("before", &before)).transpose()?;
+        let before = before.map(|before| parse_place("before", &before)).transpose()?;
         let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
         return search_backwards(exchange, cluster, &selection, last, from, before);
     }
@@ -208,7 +197,7 @@ pub fn read(exchange: &mut Exchange, cluster: &Cluster, streams: &Streams) -> Re
     // `accepted` means that the client is an `EventSource`. When it reconnects, the id of its last event replaces `from`.
     let accepted = exchange.request.accepts("text/event-stream");
     let last_id = exchange.request.header("last-event-id").filter(|id| accepted && !id.is_empty());
-    let last_id = last_id.map(|id| ReadFrom::parse("Last-Event-ID", id)).transpose()?;
+    let last_id = last_id.map(|id| parse_place("Last-Event-ID", id)).transpose()?;
     let until = parameters.take("until_time").map(|text| {
         let bad = |error| WebError::bad_input(format!("bad until_time '{}': {error}", shown(&text)));
         parse_end_time(&text).map_err(bad)

@@ -11,9 +11,9 @@ use serde::{Deserialize, Deserializer};
 
 use crate::base::limits::{CONDITIONS_MAX, ID_BYTES_MAX, WRITES_MAX};
 use crate::base::text::{BYTE_ORDER_MARK, as_text};
-use crate::cli::args::parse_delay;
-use crate::cli::events::place::parse_due_time;
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE};
+use crate::ops::forms::place::parse_due_time;
+use crate::ops::forms::values::parse_delay;
 use crate::ops::import::event::{
     Value, choose_bytes, decode_attributes, explain_json_error, read_attributes,
 };

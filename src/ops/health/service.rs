@@ -12,9 +12,9 @@ use crate::base::document::Document;
 use crate::base::service::{Agreement, ServiceCondition};
 use crate::base::text::shown;
 use crate::base::units::{counted, duration_text, size_text};
-use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::entry::COMPARISONS_SINCE;
 use crate::metrics::{join_text, names};
+use crate::ops::health::Unhealthy;
 
 const PAGE: &str = "service-does-not-work.md";
 /// A snapshot, or the wait for outputs, is a problem if it takes longer than this.
@@ -61,15 +61,17 @@ pub(super) fn check_service(status: &NodeStatus, all: &[&NodeStatus]) -> Vec<Fin
 }
 
 /// Fails if this node answers, and its service has no state.
-pub fn require_state(mut answers: impl Iterator<Item = NodeStatus>, node: u16) -> Result<(), Failure> {
+pub fn require_state(mut answers: impl Iterator<Item = NodeStatus>, node: u16) -> Result<(), Unhealthy> {
     if answers.any(|status| status.node_id == node && !condition_of(&status).has_state()) {
-        return Err(Failure::new(FAILED, format!("node {node} has no working service; see `tercet status`")));
+        return Err(Unhealthy::NotWorking(format!(
+            "node {node} has no working service; see `tercet status`"
+        )));
     }
     Ok(())
 }
 
 /// For `--check-service`: fails unless the service works on each of these nodes.
-pub fn require_service(rows: &[Row]) -> Result<(), Failure> {
+pub fn require_service(rows: &[Row]) -> Result<(), Unhealthy> {
     let all: Vec<_> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
     let explain = |(server, row): &Row| {
         let Ok(status) = row else { return Some(format!("{server}: no answer")) };
@@ -95,7 +97,7 @@ pub fn require_service(rows: &[Row]) -> Result<(), Failure> {
         notes.join("; "),
         Document("playbooks/service-does-not-work.md")
     );
-    if notes.is_empty() { Ok(()) } else { Err(Failure::new(FAILED, line)) }
+    if notes.is_empty() { Ok(()) } else { Err(Unhealthy::NotWorking(line)) }
 }
 
 const SAME_PROGRAM: &str = "Run the same deterministic program on all nodes";
@@ -238,8 +240,8 @@ pub(super) fn service_to_json(status: &NodeStatus) -> Value {
 mod tests {
     use super::check_space;
     use crate::NodeRole;
-    use crate::cli::health::problems::tests::status;
     use crate::metrics::names;
+    use crate::ops::health::problems::tests::status;
 
     #[test]
     fn space_for_the_state_is_checked() {

@@ -13,11 +13,10 @@ use std::path::Path;
 
 use data_encoding::BASE64;
 
-use super::WebOptions;
+use super::Options;
 use super::error::WebError;
 use crate::base::files::read_at_most;
 use crate::base::text::shown;
-use crate::cli::terminal::exit::Failure;
 use crate::http::{Exchange, Request};
 
 const TOKEN_FILE_BYTES_MAX: u64 = 1 << 16;
@@ -34,12 +33,12 @@ pub struct Guards {
 }
 
 impl Guards {
-    pub fn new(options: &WebOptions) -> Result<Self, Failure> {
+    pub fn new(options: &Options) -> Result<Self, String> {
         let token = options.token_file.as_deref().map(read_token).transpose()?;
         if token.is_none() {
             check_listen(options.listen)?;
         }
-        Ok(Self { origins: options.allow_origin.clone(), token })
+        Ok(Self { origins: options.origins.clone(), token })
     }
 
     /// Refuses requests of foreign pages, and of clients without the token.
@@ -156,25 +155,21 @@ fn is_equal(given: &[u8], token: &[u8]) -> bool {
     given.len() == token.len() && std::hint::black_box(differences) == 0
 }
 
-fn check_listen(listen: SocketAddr) -> Result<(), Failure> {
+fn check_listen(listen: SocketAddr) -> Result<(), String> {
     if listen.ip().to_canonical().is_loopback() {
         return Ok(());
     }
-    Err(Failure::usage(format!(
-        "other machines can reach {listen}; add --token-file, or listen on 127.0.0.1"
-    )))
+    Err(format!("other machines can reach {listen}; add --token-file, or listen on 127.0.0.1"))
 }
 
-fn read_token(path: &Path) -> Result<String, Failure> {
+fn read_token(path: &Path) -> Result<String, String> {
     let name = path.display();
     let bytes = read_at_most(path, TOKEN_FILE_BYTES_MAX)
-        .map_err(|error| Failure::usage(format!("cannot read the token in {name}: {error}")))?;
+        .map_err(|error| format!("cannot read the token in {name}: {error}"))?;
     let text = String::from_utf8_lossy(&bytes);
     let token = text.trim_start_matches('\u{feff}').trim_end();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(Failure::usage(format!(
-            "{name} needs one line with the token: letters, digits and signs"
-        )));
+        return Err(format!("{name} needs one line with the token: letters, digits and signs"));
     }
     Ok(token.to_owned())
 }

@@ -13,8 +13,8 @@ use super::{ANSWER_TIMEOUT, Finding, Row, counter, finding};
 use crate::base::document::Document;
 use crate::base::service::ServiceCondition;
 use crate::base::units::{age_text, counted, size_text};
-use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::metrics::{join_text, names};
+use crate::ops::health::Unhealthy;
 use crate::{Cluster, Error, NodeRole, NodeStatus, TableStatus};
 
 const PAGE: &str = "tables-are-full.md";
@@ -182,7 +182,7 @@ fn check_work(status: &NodeStatus) -> Option<Finding> {
 }
 
 /// Fails unless each node could take puts as the leader.
-pub fn require_tables(rows: &[Row]) -> Result<(), Failure> {
+pub fn require_tables(rows: &[Row]) -> Result<(), Unhealthy> {
     let has_begun = |status: &NodeStatus| {
         !matches!(condition_of(status), ServiceCondition::None | ServiceCondition::Waiting)
     };
@@ -199,7 +199,7 @@ pub fn require_tables(rows: &[Row]) -> Result<(), Failure> {
     let notes: Vec<String> = rows.iter().filter_map(explain).collect();
     let page = Document("playbooks/tables-are-full.md");
     let line = format!("the tables are not ready on all nodes ({}); wait, or see {page}", notes.join("; "));
-    if notes.is_empty() { Ok(()) } else { Err(Failure::new(FAILED, line)) }
+    if notes.is_empty() { Ok(()) } else { Err(Unhealthy::NotWorking(line)) }
 }
 
 pub(super) fn tables_to_json(status: &NodeStatus) -> Value {
@@ -221,8 +221,8 @@ pub(super) fn tables_to_json(status: &NodeStatus) -> Value {
 mod tests {
     use super::check_tables;
     use crate::NodeRole;
-    use crate::cli::health::problems::tests::status;
     use crate::metrics::names;
+    use crate::ops::health::problems::tests::status;
 
     #[test]
     fn leader_warns_from_80_percent() {

@@ -9,6 +9,7 @@ mod conditions;
 mod error;
 mod guards;
 mod history;
+mod interrupt;
 mod overview;
 mod parameters;
 mod publish;
@@ -29,60 +30,51 @@ mod upload;
 use std::io::{self};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use serde_json::Value;
 
 use self::error::WebError;
-use self::guards::{Guards, parse_origin};
+use self::guards::Guards;
+pub use self::guards::parse_origin;
+use self::interrupt::Interrupt;
 use self::overview::{CachedAnswer, Overview, ask_standbys};
 use self::parameters::Parameters;
 use self::publish::publish;
 use self::publishers::Publishers;
+pub use self::read::{READER_DESCRIPTORS, READERS_MAX};
 use self::read::{Streams, read};
 use self::services::{ServicePath, Services};
 use self::tables::{Tables, Target};
 use self::topics::Topics;
 use crate::base::text::shown;
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::health::archive::ArchiveList;
-use crate::cli::health::tables::TableList;
-use crate::cli::health::{ANSWER_TIMEOUT, lists};
-use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::heap::limit_heaps;
-use crate::cli::terminal::interrupt::{Interrupt, exit_at_second, node_signals};
-use crate::cli::terminal::json::to_json_line;
-use crate::cli::terminal::output::print_stderr;
-use crate::client::parse_cluster_id;
+use crate::client::{Cluster, Error, parse_cluster_id};
 use crate::http::{Exchange, HttpServer, Limits, Request, decode_path};
+use crate::ops::forms::json::to_json_line;
+use crate::ops::health::archive::ArchiveList;
+use crate::ops::health::lists;
+use crate::ops::health::tables::TableList;
 use crate::ops::retry::retry;
 
-#[derive(Args)]
-#[command(
-    after_help = "All users have the permissions of --tls-cert. For users with other permissions, start another `tercet web`.\n\
-It serves no TLS. For other machines, put a proxy with TLS in front of it, and name the proxy's address with --allow-origin."
-)]
-pub struct WebOptions {
-    /// Client addresses of the nodes, comma-separated
-    #[arg(long, env = "TERCET_SERVERS")]
-    pub servers: String,
-    #[command(flatten)]
-    pub tls: TlsOptions,
-    /// Address for browsers and programs. If other machines can reach it, it needs --token-file
-    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8080")]
+pub struct Options {
     pub listen: SocketAddr,
-    /// Also accept events, calls of the service, and changes of tables
-    #[arg(long)]
-    pub allow_publish: bool,
-    /// Accept requests of the pages at this address, such as https://log.example.com. Can be repeated
-    #[arg(long, value_name = "URL", value_parser = parse_origin)]
-    pub allow_origin: Vec<String>,
-    /// File with a token that each client must send, as `Authorization: Bearer TOKEN`. Browsers ask for it as a password
-    #[arg(long, value_name = "FILE")]
+    pub allows_publish: bool,
+    /// The origins of other pages that may send requests, as [`parse_origin`] returns them.
+    pub origins: Vec<String>,
     pub token_file: Option<PathBuf>,
+    /// How many answers with events may be open at once.
+    pub readers_max: usize,
+}
+
+/// Each message is one line.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The user must change an option.
+    #[error("{0}")]
+    BadOption(String),
+    #[error(transparent)]
+    Cluster(#[from] Error),
 }
 
 const LIMITS: Limits = Limits {
@@ -93,10 +85,10 @@ const LIMITS: Limits = Limits {
     idle_timeout: Some(Duration::from_secs(60)),
 };
 /// How long the cluster can be without a leader before a request fails.
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// Requests that are not answered this long after a signal are given up.
+pub const TIMEOUT: Duration = Duration::from_secs(10);
+/// Requests that are not answered this long after the stop are given up.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
-/// Uploads of lines and answers with events are interrupted this long after a signal. Until [`STOP_TIMEOUT`], they can still tell their
+/// Uploads of lines and answers with events are interrupted this long after the stop. Until [`STOP_TIMEOUT`], they can still tell their
 /// clients where to continue.
 const LINES_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const NO_NAME: &str = "add name, the name of the consumer";
@@ -154,47 +146,54 @@ struct Web {
     streams: Arc<Streams>,
 }
 
-pub fn run(options: &WebOptions) -> Outcome {
-    // All threads of the process share one heap from here on. A heap for each thread could exceed `ulimit -v`.
-    limit_heaps();
-    let guards = Guards::new(options)?;
-    let cluster = |timeout| connect::cluster(&options.servers, &options.tls, "tercet web", timeout);
-    // Events and tables use clones of one value, so that a conditional write notices a restore after any kind of read.
-    let for_requests = cluster(TIMEOUT)?;
-    let mut signals = node_signals()?;
-    let interrupt = Interrupt::default();
-    let streams = Arc::new(Streams::new(interrupt.clone()));
-    let web = Web {
-        guards,
-        overview: Overview::start(cluster(ANSWER_TIMEOUT)?),
-        publishers: Publishers::new(for_requests.clone(), interrupt.clone()),
-        allows_publish: options.allow_publish,
-        consumers: CachedAnswer::new(|cluster| Ok(lists::consumers_json(&cluster.consumers()?))),
-        archive: CachedAnswer::new(|cluster| Ok(ArchiveList::read(cluster)?.to_json())),
-        standbys: CachedAnswer::new(ask_standbys),
-        producers: CachedAnswer::new(|cluster| Ok(lists::producers_json(&cluster.producers()?))),
-        table_list: CachedAnswer::new(|cluster| Ok(TableList::read(cluster)?.to_json())),
-        tables: Tables::new(for_requests)?,
-        topics: Topics::default(),
-        services: Services::default(),
-        streams: Arc::clone(&streams),
-    };
+/// Serves requests on its own threads.
+pub struct Server {
+    http: HttpServer,
+    streams: Arc<Streams>,
+    interrupt: Interrupt,
+}
 
-    let server = HttpServer::start(options.listen, LIMITS, move |exchange| web.serve(exchange));
-    let server = server.map_err(Failure::usage)?;
-    let mode = if options.allow_publish { "" } else { " (read-only; --allow-publish also accepts events)" };
-    print_stderr(format_args!("web is ready: http://{}{mode}", options.listen));
+impl Server {
+    /// Events and tables use clones of `for_requests`, so that a conditional write notices a restore after any kind of read. The overview
+    /// needs a client with a short timeout.
+    pub fn start(
+        for_requests: Cluster,
+        for_overview: Cluster,
+        options: &Options,
+    ) -> Result<Self, StartError> {
+        let guards = Guards::new(options).map_err(StartError::BadOption)?;
+        let interrupt = Interrupt::default();
+        let streams = Arc::new(Streams::new(options.readers_max, interrupt.clone()));
+        let web = Web {
+            guards,
+            overview: Overview::start(for_overview),
+            publishers: Publishers::new(for_requests.clone(), interrupt.clone()),
+            allows_publish: options.allows_publish,
+            consumers: CachedAnswer::new(|cluster| Ok(lists::consumers_json(&cluster.consumers()?))),
+            archive: CachedAnswer::new(|cluster| Ok(ArchiveList::read(cluster)?.to_json())),
+            standbys: CachedAnswer::new(ask_standbys),
+            producers: CachedAnswer::new(|cluster| Ok(lists::producers_json(&cluster.producers()?))),
+            table_list: CachedAnswer::new(|cluster| Ok(TableList::read(cluster)?.to_json())),
+            tables: Tables::new(for_requests)?,
+            topics: Topics::default(),
+            services: Services::default(),
+            streams: Arc::clone(&streams),
+        };
 
-    // At the first signal, endless streams stop at once. Other requests get some time to finish.
-    signals.forever().next();
-    exit_at_second(signals);
-    streams.stop();
-    std::thread::spawn(move || {
-        std::thread::sleep(LINES_STOP_TIMEOUT);
-        interrupt.set();
-    });
-    server.finish(Instant::now() + STOP_TIMEOUT);
-    Ok(ExitCode::SUCCESS)
+        let http = HttpServer::start(options.listen, LIMITS, move |exchange| web.serve(exchange));
+        Ok(Self { http: http.map_err(|error| StartError::BadOption(error.to_string()))?, streams, interrupt })
+    }
+
+    /// Endless streams stop at once. Other requests get some time to finish.
+    pub fn stop(self) {
+        let Self { http, streams, interrupt } = self;
+        streams.stop();
+        std::thread::spawn(move || {
+            std::thread::sleep(LINES_STOP_TIMEOUT);
+            interrupt.set();
+        });
+        http.finish(Instant::now() + STOP_TIMEOUT);
+    }
 }
 
 impl Web {

@@ -19,7 +19,6 @@ pub mod tables;
 
 use std::time::Duration;
 
-use super::terminal::exit::{Failure, UNAVAILABLE};
 use crate::base::ids::Offset;
 use crate::entry::Span;
 use crate::metrics::names;
@@ -76,19 +75,26 @@ pub fn peer_counter(status: &NodeStatus, wanted: &str, peer: u16) -> u64 {
 
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Why a check of the cluster has failed. Each message is one line.
+#[derive(Debug, thiserror::Error)]
+pub enum Unhealthy {
+    #[error("{0}")]
+    NoAnswer(String),
+    /// The service or the tables don't work on a node.
+    #[error("{0}")]
+    NotWorking(String),
+}
+
 /// The failure of a command that got no status from any node. If a node has refused this client, the message has the reason.
-pub fn no_answer(rows: &[Row]) -> Failure {
+pub fn no_answer(rows: &[Row]) -> Unhealthy {
     let nodes = rows.len();
     let refusal = rows.iter().find_map(|(_, row)| {
         row.as_ref().err().filter(|error| matches!(error, Error::Refused { .. } | Error::WrongCluster { .. }))
     });
-    Failure::new(
-        UNAVAILABLE,
-        match refusal {
-            Some(error) => format!("none of {nodes} nodes accepts this client: {error}"),
-            None => format!("none of {nodes} nodes answered"),
-        },
-    )
+    Unhealthy::NoAnswer(match refusal {
+        Some(error) => format!("none of {nodes} nodes accepts this client: {error}"),
+        None => format!("none of {nodes} nodes answered"),
+    })
 }
 
 /// A checksum as text, because many JSON parsers cannot represent 64-bit integers.

@@ -11,7 +11,6 @@ use time::format_description::well_known::{Iso8601, Rfc3339};
 use crate::base::ids::{COUNTER_MAX, ClusterId, LogIndex, Offset};
 use crate::base::text::shown;
 use crate::base::units::parse_duration_ns;
-use crate::cli::terminal::exit::Failure;
 use crate::entry::Passing;
 use crate::{Cluster, Position, ReadFrom, StartAt};
 
@@ -56,34 +55,37 @@ impl std::fmt::Display for Bookmark {
     }
 }
 
-impl ReadFrom {
-    /// Parses where a read starts. `option` is the name of the flag or parameter, for the error message.
-    pub(crate) fn parse(option: &str, text: &str) -> Result<Self, Failure> {
-        if let Some(from) = parse_with_passing(text) {
-            return Ok(from);
-        }
-        let found = text.parse().map(Self::At).or_else(|_| parse_time(text).map(Self::Time));
-        found.map_err(|advice| {
-            let advice = advice.unwrap_or_else(|| {
-                "use earliest, latest, an offset from 1, or a time such as 2026-12-17T06:00:00Z, -10m or @1797487200"
-                    .to_owned()
-            });
-            Failure::usage(format!("bad {option} '{}': {advice}", shown(text)))
-        })
-    }
+/// The message names the value, and says what to use.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct BadPlace(String);
 
-    /// Refuses a number that is far beyond the end of the log, because it can only be a time.
-    pub(crate) fn check(self, cluster: &Cluster) -> Result<Self, Failure> {
-        let Self::At(StartAt::Offset(offset @ BEYOND_MAX..)) = self else { return Ok(self) };
-        // Without a leader, the end is not known. The offset is then accepted, because reading needs no leader.
-        let last = cluster.clone().with_timeout(LEADER_TIMEOUT).last_offset();
-        match last.map(Option::unwrap_or_default) {
-            Ok(last) if offset - BEYOND_MAX > last => Err(Failure::usage(format!(
-                "offset {offset} is far beyond the end of the log, which is {last}; for a time, use {}",
-                unix_time_text(offset)
-            ))),
-            _ => Ok(self),
-        }
+/// Parses where a read starts. `option` is the name of the flag or parameter, for the error message.
+pub fn parse_place(option: &str, text: &str) -> Result<ReadFrom, BadPlace> {
+    if let Some(from) = parse_with_passing(text) {
+        return Ok(from);
+    }
+    let found = text.parse().map(ReadFrom::At).or_else(|_| parse_time(text).map(ReadFrom::Time));
+    found.map_err(|advice| {
+        let advice = advice.unwrap_or_else(|| {
+            "use earliest, latest, an offset from 1, or a time such as 2026-12-17T06:00:00Z, -10m or @1797487200"
+                .to_owned()
+        });
+        BadPlace(format!("bad {option} '{}': {advice}", shown(text)))
+    })
+}
+
+/// Refuses a number that is far beyond the end of the log, because it can only be a time.
+pub fn check_place(place: ReadFrom, cluster: &Cluster) -> Result<ReadFrom, BadPlace> {
+    let ReadFrom::At(StartAt::Offset(offset @ BEYOND_MAX..)) = place else { return Ok(place) };
+    // Without a leader, the end is not known. The offset is then accepted, because reading needs no leader.
+    let last = cluster.clone().with_timeout(LEADER_TIMEOUT).last_offset();
+    match last.map(Option::unwrap_or_default) {
+        Ok(last) if offset - BEYOND_MAX > last => Err(BadPlace(format!(
+            "offset {offset} is far beyond the end of the log, which is {last}; for a time, use {}",
+            unix_time_text(offset)
+        ))),
+        _ => Ok(place),
     }
 }
 
@@ -175,7 +177,7 @@ mod tests {
 
     #[test]
     fn place_is_a_keyword_an_offset_or_a_time() {
-        let parse = |text| ReadFrom::parse("--from", text);
+        let parse = |text| super::parse_place("--from", text);
         for (text, start) in
             [("earliest", StartAt::Earliest), ("latest", StartAt::Latest), ("17", StartAt::Offset(17))]
         {
@@ -199,8 +201,7 @@ mod tests {
             "2026-12-17T06:00:00",
         ] {
             let failure = parse(bad).unwrap_err();
-            assert_eq!(failure.code, 2, "{bad}");
-            assert!(!failure.line.contains('\n'), "{bad}");
+            assert!(!failure.0.contains('\n'), "{bad}");
         }
         for (incomplete, advice) in [
             ("2026-12-17", "the time of day and the time zone"),
@@ -213,7 +214,7 @@ mod tests {
             ("@1797987600000", "use seconds: @1797987600.000"),
         ] {
             let failure = parse(incomplete).unwrap_err();
-            assert!(failure.line.contains(advice), "{}", failure.line);
+            assert!(failure.0.contains(advice), "{}", failure.0);
         }
     }
 

@@ -18,12 +18,12 @@ use super::upload::{Budgets, read_body};
 use super::{JSON, TIMEOUT};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::base::text::shown;
-use crate::cli::events::rows::to_ms;
-use crate::cli::terminal::json::to_json_line;
 use crate::client::check_table_name;
 use crate::client::explain_direct_write;
 use crate::entry::check_key;
 use crate::http::{Exchange, Request, decode_path, decode_path_bytes};
+use crate::ops::forms::json::to_json_line;
+use crate::ops::forms::rows::to_ms;
 use crate::{Cluster, DueTime, Error, Table};
 
 /// The maximum number of puts that wait for the cluster. Other requests have a separate limit of this size. Each needs its own connections.

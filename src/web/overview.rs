@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 
 use super::error::WebError;
 use super::history::Record;
-use crate::cli::health::counter;
-use crate::cli::health::report::{node_to_json, status_json};
-use crate::cli::health::sample::{History, Sample};
 use crate::metrics::names;
+use crate::ops::health::counter;
+use crate::ops::health::report::{node_to_json, status_json};
+use crate::ops::health::sample::{History, Sample};
 use crate::{Cluster, Error};
 
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::error::WebError;
 use super::overview::SHARED_FOR;
 use super::parameters::Parameters;
-use crate::cli::health::lists::topics_json;
+use crate::ops::health::lists::topics_json;
 use crate::{Cluster, Error, TopicStatus};
 
 const COUNT_DEFAULT: usize = 1_000;

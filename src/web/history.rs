@@ -9,10 +9,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::Member;
-use crate::cli::health::Row;
-use crate::cli::health::problems::Problem;
-use crate::cli::health::sample::History;
-use crate::cli::health::standbys::role_of;
+use crate::ops::health::Row;
+use crate::ops::health::problems::Problem;
+use crate::ops::health::sample::History;
+use crate::ops::health::standbys::role_of;
 
 /// An hour, with a sample each second.
 const SAMPLES_MAX: usize = 3_600;

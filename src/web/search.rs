@@ -13,6 +13,7 @@ use super::error::WebError;
 use super::selection::{Selection, add_warning, add_warnings};
 use crate::entry::Passing;
 use crate::http::Exchange;
+use crate::ops::forms::place::check_place;
 use crate::{Cluster, Error, LogEnd, Position, ReadFrom, StartAt, StoredEvent, Until};
 
 const EARLIEST: ReadFrom = ReadFrom::At(StartAt::Earliest);
@@ -128,7 +129,7 @@ fn resolve_offset(
     place: ReadFrom,
     log_end: u64,
 ) -> Result<u64, WebError> {
-    let offset = match place.check(cluster)? {
+    let offset = match check_place(place, cluster)? {
         ReadFrom::Time(time) => selection.find_time(cluster, time)?,
         ReadFrom::At(start) | ReadFrom::Passing(start, _) => match start {
             StartAt::Earliest => 1,

@@ -10,12 +10,12 @@ use std::time::SystemTime;
 use super::error::WebError;
 use super::parameters::Parameters;
 use crate::base::text::shown;
-use crate::cli::args::parse_attribute;
-use crate::cli::events::place::passing_suffix;
-use crate::cli::events::print::Printer;
-use crate::cli::events::rows::write_change;
 use crate::entry::{KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, check_wanted};
 use crate::http::Exchange;
+use crate::ops::forms::place::{check_place, passing_suffix};
+use crate::ops::forms::print::Printer;
+use crate::ops::forms::rows::write_change;
+use crate::ops::forms::values::parse_attribute;
 use crate::{Change, Cluster, Error, Read, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until};
 
 /// Adds a header `Tercet-Warning`. Characters other than printable ASCII become `?`, so that the text can't break the header.
@@ -101,7 +101,7 @@ impl Selection {
 
     pub fn open(&self, cluster: &Cluster, from: ReadFrom, until: Until) -> Result<Reading, WebError> {
         let filters = &self.list_filters();
-        let from = from.check(cluster)?;
+        let from = check_place(from, cluster)?;
         let Some(prefix) = &self.prefix else {
             return Ok(self.open_read(cluster, from, until)?);
         };

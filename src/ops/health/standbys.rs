@@ -136,9 +136,9 @@ pub(super) fn standbys_to_json(rows: &[Row]) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::describe_standbys;
-    use crate::cli::health::Row;
-    use crate::cli::health::problems::find_problems;
-    use crate::cli::health::problems::tests::status;
+    use crate::ops::health::Row;
+    use crate::ops::health::problems::find_problems;
+    use crate::ops::health::problems::tests::status;
     use crate::{Error, NodeRole};
 
     /// Node 3 is a standby node. The first counters are those of the leader.

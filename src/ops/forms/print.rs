@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::StoredEvent;
-use crate::cli::terminal::json::write_json_line;
+use crate::ops::forms::json::write_json_line;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Printer {

@@ -11,8 +11,8 @@ use super::publishers::Publishers;
 use super::tables::Tables;
 use super::trace::read_trace;
 use super::upload::read_body;
-use crate::cli::events::transaction::{self, JSON_BYTES_MAX, Stored, has_puts, parse, to_json};
 use crate::http::Exchange;
+use crate::ops::forms::transaction::{self, JSON_BYTES_MAX, Stored, has_puts, parse, to_json};
 use crate::ops::import::event::id_prefix;
 
 pub fn commit(

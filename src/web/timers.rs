@@ -10,8 +10,8 @@ use super::error::{WebError, add_warning};
 use super::parameters::Parameters;
 use super::tables::Tables;
 use crate::base::text::shown;
-use crate::cli::events::rows::timers_json;
 use crate::http::Request;
+use crate::ops::forms::rows::timers_json;
 
 /// The default number of timers in an answer. An answer with more counts as large.
 const COUNT_DEFAULT: usize = 1000;
