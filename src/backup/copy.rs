@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::directory::log_of;
+use super::names::log_of;
 use crate::base::files::sync_parent;
 use crate::base::ids::{EntryId, LogIndex};
 use crate::base::limits::SEGMENT_BYTES_MIN;

@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use super::archive::{
     ArchiveNeeds, find_damage, gaps_before, load_archive, step_archive, write_backup_rules,
 };
-use super::directory::log_of;
 use super::disk::BackupDisk;
 use super::error::BackupError;
 use super::history::{self, Witness};
-use super::log_parts::{LogBuilder, LogPart};
-use super::manifest::{Contents, OBJECT_BYTES};
+use super::log_builder::LogBuilder;
+use super::manifest::{Contents, LogPart, OBJECT_BYTES};
+use super::names::log_of;
 use super::old::OldBackup;
 use super::previous::{PreviousBackup, has_removed_events};
 use super::store::Store;
@@ -49,7 +49,7 @@ const CHECKPOINT_PAUSE: Duration = Duration::from_millis(250);
 const LISTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
-pub enum Progress {
+pub enum Progress<'a> {
     Log {
         first: LogIndex,
         copied: LogIndex,
@@ -62,12 +62,14 @@ pub enum Progress {
     },
     /// Retention has deleted entries that were not copied yet.
     Restart,
+    /// The previous backup at this address is deleted.
+    Pruned(&'a Path),
 }
 
 /// The cluster to copy, and the caller's function for the progress, whose error ends the backup.
 pub struct Source<'a> {
     pub cluster: &'a Cluster,
-    pub on_progress: &'a mut dyn FnMut(Progress) -> Result<(), BackupError>,
+    pub on_progress: &'a mut dyn FnMut(Progress<'_>) -> Result<(), BackupError>,
 }
 
 /// A complete backup.
@@ -83,10 +85,9 @@ pub struct Backup {
     /// What was missing or damaged in the old backup.
     pub repaired: Vec<String>,
     pub previous: Vec<PreviousBackup>,
-    pub pruned: Vec<PreviousBackup>,
 }
 
-/// Makes a backup, or updates one. With `prunes`, no previous backup stays.
+/// Makes a backup, or updates one. `prunes` deletes the previous backups that earlier updates have kept.
 ///
 /// # Errors
 /// The cluster or the store fails, or the cluster lacks entries of the old backup. A backup in the store is then still valid.
@@ -102,9 +103,12 @@ pub fn back_up(
     log.commit_index()?;
     let mut target = inspected.claim(log.cluster_id().expect("a node has answered"))?;
     let old = target.check_old_backup()?;
-    let pruned = if prunes { target.list_previous(&[]) } else { Vec::new() };
-    let mut copier =
-        Copier { cluster, on_progress, log, target: &mut target, old: old.as_ref(), prunes, pruned };
+    let unwanted = if prunes { target.list_previous(&[]) } else { Vec::new() };
+    if let Some(extent) = old.as_ref().and_then(|old| old.extent).filter(|_| prunes) {
+        // The user has not seen a warning of any later change.
+        target.accept_changes(extent.last_index);
+    }
+    let mut copier = Copier { cluster, on_progress, log, target: &mut target, old: old.as_ref(), unwanted };
     let copied = copier.run();
     let swept = target.sweep();
     let backup = copied?;
@@ -119,12 +123,12 @@ pub fn back_up(
 
 struct Copier<'a, 'p> {
     cluster: &'a Cluster,
-    on_progress: &'p mut dyn FnMut(Progress) -> Result<(), BackupError>,
+    on_progress: &'p mut dyn FnMut(Progress<'_>) -> Result<(), BackupError>,
     log: LogSource,
     target: &'a mut Target,
     old: Option<&'a OldBackup>,
-    prunes: bool,
-    pruned: Vec<PreviousBackup>,
+    /// The previous backups that this run has still to delete.
+    unwanted: Vec<PreviousBackup>,
 }
 
 /// Why an attempt has ended early.
@@ -218,8 +222,9 @@ impl<'a> Copier<'a, '_> {
             continued: self.compare_history(first.index, end, checkpoint.as_ref())?,
             removed_at_commit: None,
         };
-        if self.prunes {
-            self.target.prune()?;
+        // The update may need their space. But beside a damaged backup, they can be the only intact ones.
+        if draft.continued.is_some_and(|old| old.damaged.is_empty()) {
+            self.prune()?;
         }
         let lists = read_deleted_topics(self.cluster, first.base_offset);
         log::write_deleted_lists(&draft.disk(), &log_of(&draft.dir), &first, &lists)?;
@@ -246,7 +251,6 @@ impl<'a> Copier<'a, '_> {
             has_erased_events: erasures.any(|erasure| erasure.before > first.base_offset),
             repaired,
             previous: self.target.list_previous(damaged),
-            pruned: std::mem::take(&mut self.pruned),
         })
     }
 
@@ -382,9 +386,7 @@ impl<'a> Copier<'a, '_> {
                 has_removed_events(&old, rules, first_offset, self.target.covered_index())
             })
         });
-        if self.prunes {
-            self.target.accept_changes(draft.log.last().expect("a log has an entry").header.last_index);
-        } else if let Some(old) = self.old.filter(|_| !is_obsolete) {
+        if let Some(old) = self.old.filter(|_| !is_obsolete) {
             self.target.keep(old)?;
         }
         Ok(())
@@ -394,7 +396,15 @@ impl<'a> Copier<'a, '_> {
         draft.tree.check()?;
         self.target.commit(Contents { log: draft.log.clone(), files: draft.tree.copy_files() })?;
         draft.removed_at_commit = Some(draft.tree.removed_bytes());
-        Ok(())
+        self.prune()
+    }
+
+    fn prune(&mut self) -> Result<(), BackupError> {
+        let pruned = std::mem::take(&mut self.unwanted);
+        if !pruned.is_empty() {
+            self.target.prune(&pruned)?;
+        }
+        pruned.iter().try_for_each(|previous| (self.on_progress)(Progress::Pruned(&previous.address)))
     }
 }
 

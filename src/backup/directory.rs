@@ -8,21 +8,16 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::manifest::{MANIFEST_NAME, OBJECTS_NAME};
-use super::previous::parse_previous_name;
+use super::names::parse_previous_name;
 use super::released;
 use super::store::{Listed, Listing, Store, StoreError, Tag, Versioned};
 use crate::base::checksum::hash64;
-use crate::log::layout::{LOCK_NAME, group_dir};
+use crate::log::layout::LOCK_NAME;
 use crate::log::{
     Disk, DiskError, DiskErrorKind, DiskFile, Identity, LOST_AND_FOUND, Lock, RealDisk, create_durably,
 };
-use crate::node::GROUP;
 
 const MANIFEST_TEMPORARY: &str = "manifest.tmp";
-
-pub(super) fn log_of(dir: &Path) -> PathBuf {
-    group_dir(dir, GROUP)
-}
 
 /// Whether a subdirectory with this name belongs to the backup.
 fn is_reserved(name: &str) -> bool {

@@ -7,7 +7,7 @@ use super::claim::StoredManifest;
 use super::directory::DirectoryStore;
 use super::disk::BackupDisk;
 use super::manifest::{MANIFEST_NAME, Manifest};
-use super::previous::{parse_previous_name, to_previous_name};
+use super::names::{parse_previous_name, to_previous_name};
 use super::released;
 use super::store::{Store, StoreError};
 use super::tree::Tree;

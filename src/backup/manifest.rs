@@ -7,7 +7,7 @@ use std::path::{Component, Path};
 
 use twox_hash::XxHash3_64;
 
-use super::log_parts::{LogPart, PartHeader};
+use super::part_header::PartHeader;
 use super::store::Tag;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::checksum::crc32;
@@ -62,6 +62,12 @@ pub(super) fn parse_run(key: &str) -> Option<u64> {
     let (run, number) = key.strip_prefix(OBJECTS_NAME)?.strip_prefix('/')?.split_once('-')?;
     let run = run.parse().ok()?;
     (to_key(run, number.parse().ok()?) == key).then_some(run)
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogPart {
+    pub header: PartHeader,
+    pub object: Object,
 }
 
 /// The data directory of one backup.

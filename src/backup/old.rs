@@ -8,11 +8,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::copy::read_options;
-use super::directory::log_of;
 use super::disk::BackupDisk;
 use super::error::BackupError;
-use super::log_parts::LogPart;
-use super::manifest::{Contents, Manifest, OBJECT_BYTES, Object, extend_checksum};
+use super::manifest::{Contents, LogPart, Manifest, OBJECT_BYTES, Object, extend_checksum};
+use super::names::log_of;
 use super::store::{Listing, Store, StoreError, request_each};
 use super::tree::Tree;
 use crate::archive::{ARCHIVE_NAME, Origins};

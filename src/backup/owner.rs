@@ -7,8 +7,8 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::directory::log_of;
 use super::manifest::MANIFEST_NAME;
+use super::names::log_of;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, LOCK_NAME};
 
 /// The parents of a data directory that a restore will create.

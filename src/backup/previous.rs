@@ -10,27 +10,18 @@
 use std::path::PathBuf;
 
 use super::manifest::Manifest;
+use super::names::parse_previous_name;
 use super::old::Extent;
 use super::store::Listing;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::ArchiveRules;
 
-const PREFIX: &str = "previous-";
-
 #[derive(Debug)]
 pub struct PreviousBackup {
+    pub(super) number: u32,
     pub address: PathBuf,
     /// It is known to lack an object.
     pub is_damaged: bool,
-}
-
-pub(super) fn to_previous_name(number: u32) -> String {
-    format!("{PREFIX}{number}")
-}
-
-pub(super) fn parse_previous_name(name: &str) -> Option<u32> {
-    let number = name.strip_prefix(PREFIX)?.parse().ok().filter(|number| *number > 0)?;
-    (name == to_previous_name(number)).then_some(number)
 }
 
 /// A number that neither a previous backup nor a file has.

@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use super::archive::{fill_archive, open_archive};
 use super::copy::{LogCopy, read_options, remove_copy};
-use super::directory::{check_unowned, log_of};
+use super::directory::check_unowned;
 use super::disk::BackupDisk;
 use super::error::BackupError;
+use super::names::log_of;
 use super::owner::{copy_owner, list_missing_parents};
 use super::plan::RestorePlan;
 use crate::base::ids::{Incarnation, NodeId, Term};

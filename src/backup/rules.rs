@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::archive::{find_damage, gaps_before, open_archive};
-use super::directory::log_of;
+use super::names::log_of;
 use super::options::RestoreOptions;
 use super::point::Point;
 use crate::archive::changes::{Place, cover_log, keep_forever};

@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 use super::claim::{Claim, StoredManifest, delete_garbage};
 use super::error::BackupError;
 use super::manifest::{Contents, MANIFEST_NAME, Manifest, ManifestHeader, Object, parse_run};
+use super::names::{parse_previous_name, to_previous_name};
 use super::old::OldBackup;
-use super::previous::{PreviousBackup, next_number, parse_previous_name, to_previous_name};
+use super::previous::{PreviousBackup, next_number};
 use super::released;
 use super::store::{Listing, Store, StoreError};
 use super::tree::Tree;
@@ -174,19 +175,19 @@ impl Target {
             None => parse_run(&object.key) == Some(self.claim.run()),
         };
         let describe = |(number, contents): (&u32, &Contents)| PreviousBackup {
+            number: *number,
             address: self.address().join(to_previous_name(*number)),
             is_damaged: !contents.objects().all(is_intact),
         };
         self.next.previous.iter().map(describe).collect()
     }
 
-    /// Deletes the previous backups now, because the update may need their space. Call this before the first upload.
-    pub fn prune(&mut self) -> Result<(), StoreError> {
-        if !std::mem::take(&mut self.next.previous).is_empty() {
-            self.claim.commit(self.next.clone())?;
-            // The last sweep reports an error.
-            let _ = self.sweep();
-        }
+    /// Deletes these previous backups. Call this while the run has no uncommitted object.
+    pub fn prune(&mut self, pruned: &[PreviousBackup]) -> Result<(), StoreError> {
+        self.next.previous.retain(|number, _| pruned.iter().all(|previous| previous.number != *number));
+        self.claim.commit(self.next.clone())?;
+        // The last sweep reports an error.
+        let _ = self.sweep();
         Ok(())
     }
 

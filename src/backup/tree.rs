@@ -10,10 +10,9 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use super::directory::log_of;
 use super::downloads::{Downloads, ReadFailure};
-use super::log_parts::LogPart;
-use super::manifest::{Contents, Object};
+use super::manifest::{Contents, LogPart, Object};
+use super::names::log_of;
 use super::store::{REQUESTS_MAX, Store, StoreError};
 use super::uploads::Uploads;
 use crate::base::ids::{ClusterId, LogIndex};

@@ -45,7 +45,7 @@ pub struct BackupOptions {
     /// Copy what is new into this backup, which stays valid meanwhile. At s3://BUCKET/PATH, this also makes the first backup
     #[arg(long, value_name = "ADDRESS", conflicts_with = "output")]
     pub update: Option<PathBuf>,
-    /// Delete the previous backups. An update keeps one if a rule for kept topics was stopped or shortened
+    /// Delete the previous backups that earlier updates have kept. An update keeps one if a rule for kept topics was stopped or shortened
     #[arg(long, requires = "update", conflicts_with = "output")]
     pub prune: bool,
     /// Give up if no node, or the server for S3, answers for this long
@@ -122,7 +122,7 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
     let interrupt = Interrupt::install(GRACE)?;
     let cluster = &connect::cluster(&options.servers, &options.tls, "tercet backup", options.timeout)?;
     let mut display = ProgressDisplay::new();
-    let on_progress = &mut |progress| {
+    let on_progress = &mut |progress: Progress<'_>| {
         display.show(progress);
         if interrupt.is_set() { Err(BackupError::Interrupted) } else { Ok(()) }
     };
@@ -166,10 +166,15 @@ impl ProgressDisplay {
         Self { bar, last_line: Instant::now() }
     }
 
-    fn show(&mut self, progress: Progress) {
+    fn show(&mut self, progress: Progress<'_>) {
         let (part, unit, first, copied, end) = match progress {
             Progress::Log { first, copied, end } => ("log", "index", first.0, copied.0, end.0),
             Progress::Archive { first, copied, end } => ("archive", "offset", first.0, copied.0, end.0),
+            Progress::Pruned(address) => {
+                return self.bar.suspend(|| {
+                    print_stderr(format_args!("deleted the previous backup {}", address.display()))
+                });
+            }
             Progress::Restart => {
                 let line = "retention has deleted entries that were not copied yet; starting again";
                 return self.bar.suspend(|| print_stderr(line));
@@ -199,9 +204,6 @@ fn print_notes(backup: &Backup) {
         print_stderr(
             "note: the log of this backup can have erased events. Update it when `tercet topic erase` reports that they are gone",
         );
-    }
-    for pruned in &backup.pruned {
-        print_stderr(format_args!("deleted the previous backup {}", pruned.address.display()));
     }
     for previous in &backup.previous {
         let damage =

@@ -178,6 +178,23 @@ fn adopted_backup_that_stays_is_hidden_from_old_releases() {
 }
 
 #[test]
+fn prune_keeps_the_last_copy_of_an_unseen_change() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep fills --forever").expect_code(0);
+    publish(&client(&cluster), "fills", &["fill"]);
+    wait_archived(&client(&cluster));
+    let backup = back_up(&cluster);
+    tercet(&cluster, "topic keep fills --stop --yes").expect_code(0);
+    let prune = format!("backup --prune --update {}", backup.display());
+    tercet(&cluster, &prune).expect_code(0).expect_line("the previous backup stays");
+    let exported = run(&["log", "export", "--data-dir", backup.join("previous-1").to_str().unwrap()]);
+    assert_eq!(exported.json()["body"], "fill");
+
+    tercet(&cluster, &prune).expect_code(0).expect_note("deleted the previous backup");
+    assert_eq!(update(&cluster, &backup)["previous_backups"].as_array().unwrap().len(), 0);
+}
+
+#[test]
 fn only_a_backup_of_this_cluster_is_updated() {
     let mut cluster = TestCluster::start(1);
     let refuse = |cluster: &TestCluster, option: &str, dir: &Path, cause: &str| {

@@ -169,6 +169,14 @@ fn bucket_serves_each_command_and_keeps_a_previous_backup() {
     assert_eq!(update(url, &cluster).json()["previous_backups"], json!([previous]));
     assert_eq!(export(url, ADDRESS), ["ada"]);
     assert_eq!(export(url, &previous), ["ada", "erased-order", "fill"]);
+    // The only intact backup stays until the other one is repaired.
+    server.delete(&server.read_manifest().current.unwrap().log[0].object.key);
+    let refuse_objects = |line: &str| match line.starts_with("PUT /backups/billing/objects") {
+        true => Fault::Refuse(403, "", "AccessDenied"),
+        false => Fault::None,
+    };
+    finish(to_update(&proxy::start(url, refuse_objects), &cluster).arg("--prune")).expect_code(2);
+    assert_eq!(export(url, &previous).len(), 3);
     finish(to_update(url, &cluster).arg("--prune")).expect_code(0).expect_note("deleted the previous backup");
     server.assert_no_garbage();
     let has_text = |key| String::from_utf8_lossy(&server.get(key)).contains("erased-order");
