@@ -100,7 +100,9 @@ def local_cluster(settings: dict[str, str] | None = None, program: Path = TERCET
     if not program.exists():
         sys.exit(f"{program} is missing. Build it: cargo build --release")
     port = random.randrange(20000, 30000)
-    with stopping(program, "dev", "--nodes", nodes, "--base-port", port, stdout=subprocess.PIPE, env=environment) as dev:
+    with stopping(
+        program, "dev", "--nodes", nodes, "--base-port", port, stdout=subprocess.PIPE, env=environment
+    ) as dev:
         assert dev.stdout
         ready = re.fullmatch(r"cluster is ready: (\S+) \(data in (.*)\)\n", dev.stdout.readline())
         if not ready:

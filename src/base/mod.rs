@@ -22,6 +22,7 @@ pub mod prng;
 pub mod service;
 pub mod settings;
 pub mod shell;
+pub mod status;
 pub mod sync;
 pub mod text;
 pub mod threads;

@@ -3,8 +3,8 @@
 //! Agents count on the data path, where a lock or an atomic addition would cost too much. So each counter has one owner and its own cache
 //! line, and needs only a load and a store. The registry lets any thread read all values, for the status and `/metrics`.
 //!
-//! The registry also has the histograms, and two lists that are replaced as a whole: the batcher's late consumers, and the counters that
-//! carry texts.
+//! The registry also has the histograms, and two lists that are replaced as a whole: the batcher's late consumers, and the texts of
+//! the status.
 
 use std::cell::Cell;
 use std::fmt;
@@ -16,6 +16,7 @@ use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 
 use super::histogram::{self, BucketCount, Buckets, Histogram};
+use crate::base::status::StatusText;
 
 /// Identifies a counter or a histogram.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -99,8 +100,7 @@ struct Row {
 #[derive(Clone, Default)]
 pub struct Counters {
     rows: Arc<Mutex<Vec<Row>>>,
-    /// Counters whose names are made at run time. `node/security.rs` replaces them as a whole.
-    texts: Arc<Mutex<Vec<(String, u64)>>>,
+    texts: Arc<Mutex<Vec<StatusText>>>,
     consumers: Arc<Mutex<Vec<ConsumerGauges>>>,
     histograms: Arc<Mutex<Vec<HistogramRow>>>,
 }
@@ -175,9 +175,14 @@ impl Counters {
         self.rows.lock().iter().map(value).collect()
     }
 
-    /// Replaces the counters whose names end in an address or another text. Only [`Counters::snapshot`] returns them.
-    pub fn set_texts(&self, counters: Vec<(String, u64)>) {
-        *self.texts.lock() = counters;
+    /// Replaces the texts that [`Counters::texts`] returns.
+    pub fn set_texts(&self, texts: Vec<StatusText>) {
+        *self.texts.lock() = texts;
+    }
+
+    /// What the supervisor adds to each status.
+    pub fn texts(&self) -> Vec<StatusText> {
+        self.texts.lock().clone()
     }
 
     /// Replaces the consumers that [`Counters::consumers`] returns.
@@ -198,8 +203,7 @@ impl Counters {
             Some(instance) => format!("{name}.{instance}"),
             None => name.to_owned(),
         };
-        let texts = self.texts.lock().clone();
-        taken.into_iter().map(|(key, value)| (shown(key), value)).chain(texts).collect()
+        taken.into_iter().map(|(key, value)| (shown(key), value)).collect()
     }
 
     /// The value of a counter without an instance, if it exists.

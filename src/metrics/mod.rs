@@ -5,17 +5,15 @@
 //! - [`Histogram`]: the same for times. It is small and always on.
 //! - [`LatencyRecorder`]: a more precise histogram of latencies, owned by one thread.
 //!
-//! `names` has the names of the counters that commands read. `texts` carries texts in a status, which has only counters.
+//! `names` has the names of the counters that commands read.
 
 mod counters;
 mod histogram;
 #[cfg(feature = "cli")]
 mod latency;
 pub mod names;
-mod texts;
 
 pub use counters::{ConsumerGauges, Counter, CounterKey, Counters};
 pub use histogram::{BucketCount, Histogram};
 #[cfg(feature = "cli")]
 pub use latency::{LATENCY_NS_MAX, LatencyRecorder, LatencySummary};
-pub use texts::{join_text, split_text};

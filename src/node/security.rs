@@ -19,9 +19,10 @@ use crate::base::files::read_regular_file;
 use crate::base::ids::NodeId;
 use crate::base::settings::{SecuritySettings, Settings};
 use crate::base::shell::shell_word;
+use crate::base::status::{StatusText, TextKind};
 use crate::base::tls::{ANY_NODE, ClientRefusal, node_name};
 use crate::config::parse_clients;
-use crate::metrics::{Counter, Counters, names, split_text};
+use crate::metrics::{Counter, Counters, names};
 use crate::net::{CredentialFiles, Credentials, SharedCredentials};
 use crate::stream::Clients;
 
@@ -260,8 +261,10 @@ impl Security {
         let clients = self.tls.as_ref().map(|_| checksum(format!("{:?}", self.clients)));
         gauges.clients_checksum.set(clients.unwrap_or(0));
 
-        let mut texts = self.access.plaintext_counters();
-        texts.extend(self.problem.iter().flat_map(|problem| split_text(names::SECURITY_PROBLEM, problem)));
+        let mut texts = self.access.list_plaintext_users();
+        texts.extend(
+            self.problem.as_ref().and_then(|problem| StatusText::new(TextKind::SecurityProblem, problem)),
+        );
         gauges.registry.set_texts(texts);
     }
 

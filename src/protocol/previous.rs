@@ -7,11 +7,13 @@
 //! bindings, no count of crashes, and no entries with more than 64 events. All other messages have the same bytes in both protocols. The
 //! next release empties this file (see `CONTRIBUTING.md`).
 
+mod status;
+
 use super::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
 use super::client::{
     ADDRESS_BYTES_MAX, AckKind, Advance, ClientMessage, ConsumerOpened, FILTER_BYTES_MAX, IdsChange, Opening,
-    ProducerOpened, PublishErrorCode, ReadKind, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom,
-    SubscribeMode, SubscriptionError, SubscriptionErrorCode, Suspects, TableRead,
+    ProducerOpened, PublishErrorCode, ReadKind, RequestErrorCode, ServerMessage, StatusReply, Subscribe,
+    SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, Suspects, TableRead,
 };
 use super::frame::{
     Field, Fields, Frame, FrameWriter, Protocol, ProtocolError, Variants, wire_enum, wire_messages,
@@ -30,7 +32,7 @@ const SEARCHED_MAX: usize = 64;
 mod kind {
     pub use crate::protocol::frame::kind::{
         ADD_MEMBER, ADVANCE, CONSUMER_OPENED, FIND_WAITING, OPEN_CONSUMER, OPEN_PRODUCER, PRODUCER_OPENED,
-        READ_TABLE, SUBSCRIBE,
+        READ_TABLE, STATUS_REPLY, SUBSCRIBE,
     };
 
     pub const OPEN_ANONYMOUS_PRODUCER: u8 = 0x4a;
@@ -89,7 +91,8 @@ wire_messages! {
 
 wire_messages! {
     /// A reply as release 0.5 encodes it.
-    enum Reply {
+    enum Reply<'a> {
+        STATUS_REPLY => Status(status: Box<StatusReply<'a>>),
         PRODUCER_OPENED => ProducerOpened { request_id: u64, producer_id: ProducerId, epoch: Epoch, next_sequence: Sequence },
         CONSUMER_OPENED => ConsumerOpened {
             request_id: u64,
@@ -286,9 +289,13 @@ impl<'a> Request<'a> {
     }
 }
 
-impl Reply {
-    fn into_message(self) -> ServerMessage<'static> {
+impl<'a> Reply<'a> {
+    fn into_message(self) -> ServerMessage<'a> {
         match self {
+            Self::Status(mut status) => {
+                let texts = status::take_texts(&mut status.counters);
+                ServerMessage::Status { status, texts }
+            }
             Self::ProducerOpened { request_id, producer_id, epoch, next_sequence } => {
                 ServerMessage::ProducerOpened(ProducerOpened {
                     request_id,
@@ -362,6 +369,10 @@ impl Protocol {
     pub fn encode_reply(self, message: &ServerMessage<'_>, group: GroupId, out: &mut Vec<u8>) {
         let reply = match *message {
             _ if self != Self::Previous => return message.encode(group, out),
+            ServerMessage::Status { ref status, ref texts } => {
+                let counters = status::add_texts(&status.counters, texts);
+                Reply::Status(Box::new(StatusReply { counters, ..(**status).clone() }))
+            }
             ServerMessage::ProducerOpened(ProducerOpened {
                 request_id,
                 producer_id,
@@ -389,7 +400,7 @@ impl Protocol {
     #[inline]
     pub fn decode_reply(self, frame: Frame<'_>) -> Result<ServerMessage<'_>, ProtocolError> {
         if self == Self::Previous
-            && matches!(frame.header.kind, kind::PRODUCER_OPENED | kind::CONSUMER_OPENED)
+            && matches!(frame.header.kind, kind::PRODUCER_OPENED | kind::CONSUMER_OPENED | kind::STATUS_REPLY)
         {
             let mut f = Fields::without_tail(&frame)?;
             if let Some(reply) = Reply::read_fields(frame.header.kind, &mut f)? {

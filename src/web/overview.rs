@@ -14,8 +14,6 @@ use serde_json::{Value, json};
 
 use super::error::WebError;
 use super::history::Record;
-use crate::metrics::names;
-use crate::ops::health::counter;
 use crate::ops::health::report::{node_to_json, status_json};
 use crate::ops::health::sample::{History, Sample};
 use crate::{Cluster, Error};
@@ -120,8 +118,7 @@ impl Overview {
                 let sample = Sample::take(&cluster);
                 let listed_leader = sample.as_ref().ok().and_then(Sample::leader);
                 // A leader that runs on a copy of another node's data directory doesn't count.
-                let is_leader_listed =
-                    listed_leader.is_some_and(|status| counter(status, names::IS_COPY) == 0);
+                let is_leader_listed = listed_leader.is_some_and(|status| !status.metrics.is_copy);
                 match sample {
                     Ok(sample) => {
                         let has_unknown = own.state.lock().record.has_unknown_node(&sample.rows);

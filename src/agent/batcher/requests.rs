@@ -282,8 +282,7 @@ impl<C: Clock> Batcher<C> {
             counters: Vec::new(),
         };
         let service_texts = self.services.each_ref().map(|service| service.texts(limited)).concat();
-        let counters = [service_texts, self.cx.registry.snapshot()].concat();
-        let reply = BatcherReply::status(connection, status, &counters);
+        let reply = BatcherReply::status(connection, status, service_texts, &self.cx.registry);
         self.cx.reply(reply);
     }
 

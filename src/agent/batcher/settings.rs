@@ -153,7 +153,7 @@ counter_set!(BatcherCounters {
     // The cluster version in force.
     cluster_version = names::CLUSTER_VERSION,
     // The second half of the id for clients, or 0 before this node has committed it.
-    cluster_id_low = "cluster_id_low",
+    cluster_id_low = names::CLUSTER_ID_LOW,
     // Peers that refuse this node; 0 while there is a leader.
     refused_by = names::REFUSED_BY,
     // The value of `refused_by` if all those peers refuse this node as no member; otherwise 0.

@@ -15,12 +15,12 @@ use parking_lot::Mutex;
 
 use crate::base::ids::NodeId;
 use crate::base::net::NetStream;
+use crate::base::status::{StatusText, TextKind};
 use crate::base::text::shown;
 use crate::base::tls::Certificate;
 use crate::entry::{
     DEAD_LETTER_SUFFIX, EventView, ID_ATTRIBUTE, RETRIES_PREFIX, RETRY_SUFFIX, split_partition, strip_later,
 };
-use crate::metrics::names;
 use crate::net::{Credentials, SharedCredentials};
 use crate::protocol::client::{ClientMessage, Opening, Permission, Purpose};
 use crate::protocol::frame::kind;
@@ -176,11 +176,10 @@ enum PlaintextUser {
 }
 
 impl PlaintextUser {
-    /// The status has a counter with this name, followed by the address. Its value is the Unix time in seconds.
-    const fn counter(self) -> &'static str {
+    const fn to_text_kind(self) -> TextKind {
         match self {
-            Self::Client => names::PLAINTEXT_CLIENT,
-            Self::Peer => names::PLAINTEXT_PEER,
+            Self::Client => TextKind::PlaintextClient,
+            Self::Peer => TextKind::PlaintextPeer,
         }
     }
 }
@@ -566,9 +565,9 @@ impl Access {
         Some(PlaintextConnection { rules: Arc::clone(rules), user, address, is_noted: false })
     }
 
-    /// The last client and the last node without TLS, as counters for the status.
+    /// The last client and the last node without TLS, for the status.
     #[must_use]
-    pub fn plaintext_counters(&self) -> Vec<(String, u64)> {
+    pub fn list_plaintext_users(&self) -> Vec<StatusText> {
         let Some(rules) = &self.0 else { return Vec::new() };
         let users = rules.plaintext.lock();
         let last = |user: PlaintextUser| {
@@ -576,8 +575,8 @@ impl Access {
             let connected = connected
                 .last()
                 .map(|address| PlaintextUse { address: address.clone(), unix_seconds: unix_seconds() });
-            let PlaintextUse { address, unix_seconds: at } = connected.or_else(|| last.clone())?;
-            Some((format!("{}.{address}", user.counter()), at))
+            let PlaintextUse { address, unix_seconds } = connected.or_else(|| last.clone())?;
+            Some(StatusText { kind: user.to_text_kind(), unix_seconds, text: address.to_string() })
         };
         [PlaintextUser::Client, PlaintextUser::Peer].into_iter().filter_map(last).collect()
     }

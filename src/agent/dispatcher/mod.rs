@@ -283,6 +283,11 @@ impl<N: Net> Dispatcher<N> {
                 let protocol = client.protocol;
                 self.send(connection, |group, out| protocol.encode_reply(&opened, group, out));
             }
+            BatcherReply::Status { connection, status } => {
+                self.release_outputs(connection, 1);
+                let Some(protocol) = self.client(connection).map(|client| client.protocol) else { return };
+                self.send(connection, |group, out| protocol.encode_reply(&status, group, out));
+            }
             BatcherReply::Message { connection, frame } => {
                 // If the message answers a request without outputs, some bytes are released a little early.
                 self.release_outputs(connection, 1);

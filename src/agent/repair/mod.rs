@@ -575,7 +575,7 @@ impl<D: Disk> RepairAgent<D> {
         let leader = Leader::default();
         let answer = match message {
             ClientMessage::StatusQuery { request_id } => {
-                return BatcherReply::status(connection, self.status(request_id), &self.registry.snapshot());
+                return BatcherReply::status(connection, self.status(request_id), Vec::new(), &self.registry);
             }
             ClientMessage::CommitQuery { request_id, .. } => {
                 ServerMessage::CommitReply { request_id, answer: CommitAnswer::NotLeader(leader) }

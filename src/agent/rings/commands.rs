@@ -14,6 +14,7 @@ use crate::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, StartId,
     Term,
 };
+use crate::base::status::StatusText;
 use crate::entry::{
     Configuration, CopiedList, Entry, EventView, LogBase, Member, Passing, Place, RowChange, Span, check_key,
 };
@@ -21,6 +22,7 @@ use crate::log::{
     CheckpointRequest, DiskErrorKind, Pin, PurgeRequest, Purged, ReadError, ReplacedLog, ReservePlan,
     SegmentStart, StoredHardState,
 };
+use crate::metrics::Counters;
 use crate::net::SharedBytes;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 use crate::protocol::client::{
@@ -363,6 +365,8 @@ pub enum BatcherReply {
     },
     /// Its encoding depends on the client's protocol.
     Opened { connection: ConnectionId, opened: Box<ServerMessage<'static>> },
+    /// Its form depends on the client's protocol too.
+    Status { connection: ConnectionId, status: Box<ServerMessage<'static>> },
     /// Any other answer.
     Message {
         connection: ConnectionId,
@@ -386,12 +390,18 @@ impl BatcherReply {
         Self::Message { connection, frame }
     }
 
-    /// A status with the counters of all agents.
-    pub fn status(connection: ConnectionId, status: StatusReply<'_>, snapshot: &[(String, u64)]) -> Self {
-        let counters =
-            snapshot.iter().take(COUNTERS_MAX).map(|(name, value)| Counter { name, value: *value });
-        let status = StatusReply { counters: counters.collect(), ..status };
-        Self::message(connection, &ServerMessage::Status(Box::new(status)))
+    /// A status with the counters of all agents, and the texts of the supervisor.
+    pub fn status(
+        connection: ConnectionId,
+        status: StatusReply<'static>,
+        mut texts: Vec<StatusText>,
+        registry: &Counters,
+    ) -> Self {
+        let counters = registry.snapshot().into_iter().take(COUNTERS_MAX);
+        let counters = counters.map(|(name, value)| Counter { name: name.into(), value }).collect();
+        texts.extend(registry.texts());
+        let status = Box::new(StatusReply { counters, ..status });
+        Self::Status { connection, status: Box::new(ServerMessage::Status { status, texts }) }
     }
 }
 

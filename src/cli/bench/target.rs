@@ -21,8 +21,6 @@ use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output;
 use crate::client::ArchiveChange;
 use crate::entry::FOREVER_NS;
-use crate::metrics::names;
-use crate::ops::health::counter;
 use crate::{Cluster, Event, NodeStatus};
 
 /// The timeout of the clients. It also limits the wait for the last acknowledgements, and for a restarted node.
@@ -119,7 +117,7 @@ impl Target {
     pub fn check_harmless(&self, sends_ids: bool) -> Result<(), Failure> {
         let statuses = self.cluster.status()?;
         let mut answers = statuses.iter().flat_map(|(_, status)| status);
-        let harm = if answers.any(|status| counter(status, names::RETENTION_BYTES) != u64::MAX) {
+        let harm = if answers.any(|status| status.metrics.retention_bytes != u64::MAX) {
             "push events out of the log, because log.retention_bytes is set"
         } else if sends_ids {
             "make the cluster forget or refuse ids"

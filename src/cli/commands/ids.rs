@@ -17,8 +17,7 @@ use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::client::{IdsChange, IdsReply};
-use crate::metrics::names;
-use crate::ops::health::{ANSWER_TIMEOUT, counter};
+use crate::ops::health::ANSWER_TIMEOUT;
 
 #[derive(Args)]
 #[command(
@@ -87,15 +86,14 @@ pub fn run(ids_options: &IdsOptions) -> Outcome {
         listed => Some(listed?).filter(|listed| listed.age_ns > 0),
     };
     let leader = cluster.leader_status()?;
-    let ids = counter(&leader, names::IDS);
+    let ids = leader.metrics.ids;
     let ids_max = match change {
         // The status can be older than the change.
         Some(IdsChange::Defaults { ids_max: max @ 1.., .. }) => max.into(),
-        _ => counter(&leader, names::IDS_MAX),
+        _ => leader.metrics.ids_max,
     };
     let rows = cluster.with_timeout(options.timeout.min(ANSWER_TIMEOUT)).status_by_name()?;
-    let times =
-        rows.iter().filter_map(|(_, row)| Some(counter(row.as_ref().ok()?, names::IDS_REMEMBERED_MS)));
+    let times = rows.iter().filter_map(|(_, row)| Some(row.as_ref().ok()?.metrics.ids_remembered_ms));
     // A node reports zero if it has forgotten no id since its start. So the shortest time of any node counts.
     let remembered_ms = times.filter(|ms| *ms > 0).min();
 

@@ -13,14 +13,13 @@ use crate::base::document::Document;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::output;
-use crate::metrics::names;
 use crate::ops::health::consumers::ConsumerSummary;
 use crate::ops::health::problems::{Problem, find_problems, storage, write_problem};
 use crate::ops::health::report::status_json;
 use crate::ops::health::service::{can_compare_states, describe_services, require_service};
 use crate::ops::health::standbys::{describe_standbys, role_of};
 use crate::ops::health::tables::require_tables;
-use crate::ops::health::{ANSWER_TIMEOUT, Row, checksum_text, counter, last_jump, no_answer, slowest};
+use crate::ops::health::{ANSWER_TIMEOUT, Row, checksum_text, last_jump, no_answer, slowest};
 use crate::{Cluster, Error, Member, NodeStatus};
 
 /// Without `hash`, the nodes copy their states twice in this time.
@@ -137,7 +136,7 @@ fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
     if let Err(error) = cluster.last_offset() {
         return unavailable(format!("the cluster cannot commit: {error}"));
     }
-    if answers.iter().any(|status| counter(status, names::EVENTS_WAIT_FOR_SPACE) > 0) {
+    if answers.iter().any(|status| status.metrics.events_wait_for_space) {
         let disks = describe_refusals(answers.iter().copied());
         return unavailable(format!(
             "the cluster accepts no events: {}; free space, or shorten a rule with `tercet topic keep`",
@@ -147,8 +146,7 @@ fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
 
     // Nodes whose disk hangs, or whose last segment is full and whose log cannot grow.
     let is_waiting = |status: &&&NodeStatus| {
-        counter(status, names::LOG_IS_WAITING) > 0
-            || (storage(status) == "ok" && write_problem(status).is_some())
+        status.metrics.log_is_waiting || (storage(status) == "ok" && write_problem(status).is_some())
     };
     let waiting: Vec<&NodeStatus> = answers.iter().filter(is_waiting).copied().collect();
     if waiting.is_empty() {
@@ -201,7 +199,7 @@ fn describe_versions(rows: &[Row]) -> Option<String> {
 fn describe_shared_memory(rows: &[Row]) -> Option<String> {
     let mut counts = Vec::new();
     for status in rows.iter().filter_map(|(_, row)| row.as_ref().ok()) {
-        let count = counter(status, names::CLIENTS_SHARED_MEMORY);
+        let count = status.metrics.clients_shared_memory;
         if count > 0 {
             counts.push(format!("{count} on node {}", status.node_id));
         }

@@ -75,7 +75,7 @@ impl LogSource {
         self.admin.ask(
             |request_id, _| ClientMessage::StatusQuery { request_id },
             |answer| {
-                let ServerMessage::Status(status) = answer else { return None };
+                let ServerMessage::Status { status, .. } = answer else { return None };
                 let connected =
                     status.peers.iter().filter(|peer| peer.connected).map(|peer| peer.node_id).collect();
                 let StatusReply { node_id: node, first_offset, last_offset, commit_index, .. } = **status;

@@ -427,10 +427,10 @@ impl Admin {
         self.ask(
             |request_id, _| ClientMessage::StatusQuery { request_id },
             |answer| match answer {
-                ServerMessage::Status(status) if status.role == NodeRole::Leader => {
-                    Some(Verdict::Done(NodeStatus::of(formatted_id, status)))
+                ServerMessage::Status { status, texts } if status.role == NodeRole::Leader => {
+                    Some(Verdict::Done(NodeStatus::of(formatted_id, status, texts)))
                 }
-                ServerMessage::Status(_) => Some(Verdict::Retry(None)),
+                ServerMessage::Status { .. } => Some(Verdict::Retry(None)),
                 _ => None,
             },
         )

@@ -283,7 +283,7 @@ where
             return self.retry_later(links);
         }
         // A status from an earlier term can name a leader that was replaced since.
-        if let ServerMessage::Status(status) = answer {
+        if let ServerMessage::Status { status, .. } = answer {
             if status.term < links.leader_term() {
                 return self.retry_later(links);
             }
@@ -435,7 +435,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::Waiting { request_id, .. }
         | ServerMessage::RequestError { request_id, .. } => Some(*request_id),
         ServerMessage::ConsumerOpened(opened) => Some(opened.request_id),
-        ServerMessage::Status(status) => Some(status.request_id),
+        ServerMessage::Status { status, .. } => Some(status.request_id),
         ServerMessage::Ids(ids) => Some(ids.request_id),
         ServerMessage::Latency(latency) => Some(latency.request_id),
         ServerMessage::HelloReply(_)

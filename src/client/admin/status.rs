@@ -6,10 +6,12 @@
 //! These calls use temporary connections, and change nothing in the `Cluster`. Only `leader_status` differs: it needs a leader, and
 //! updates the known addresses and node processes that all clones of the `Cluster` share.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::base::ids::{ClusterId, Offset};
+use crate::base::status::{NodeMetrics, PeerMetrics, StatusText, TextKind};
 use crate::client::cluster::Server;
 use crate::client::cluster::{Cluster, explain_other_id};
 use crate::client::error::Error;
@@ -17,7 +19,7 @@ use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::requests::question::Question;
 use crate::entry::Durability;
 use crate::protocol::client::{
-    ClientHelloAccept, ClientMessage, NodeRole, Purpose, ServerMessage, StatusReply, standby_counters,
+    ClientHelloAccept, ClientMessage, NodeRole, Purpose, ServerMessage, StatusReply,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -77,6 +79,10 @@ pub struct NodeStatus {
     pub peers: Vec<PeerStatus>,
     /// Counters by name. The names can change between versions.
     pub counters: Vec<(String, u64)>,
+    /// The counters that Tercet's own code reads.
+    pub(crate) metrics: Box<NodeMetrics>,
+    pub(crate) peer_metrics: BTreeMap<u16, PeerMetrics>,
+    pub(crate) texts: Vec<StatusText>,
 }
 
 /// How far a member has received the leader's log.
@@ -113,25 +119,35 @@ impl NodeStatus {
     /// The other members that are standby nodes. Only the leader knows their progress.
     pub(crate) fn standbys(&self) -> impl Iterator<Item = (u16, Option<StandbyProgress>)> {
         self.peers.iter().filter_map(|peer| {
-            let value = |name: &str| {
-                let name = format!("{name}.{}", peer.node_id);
-                self.counters.iter().find(|(known, _)| *known == name).map_or(0, |(_, value)| *value)
-            };
+            let metrics = self.metrics_of_peer(peer.node_id);
             let progress = StandbyProgress {
-                events_behind: value(standby_counters::EVENTS_BEHIND),
-                time_behind: Duration::from_micros(value(standby_counters::BEHIND_US)),
-                can_be_restored: value(standby_counters::CAN_BE_RESTORED) > 0,
+                events_behind: metrics.events_behind,
+                time_behind: Duration::from_micros(metrics.behind_us),
+                can_be_restored: metrics.can_be_restored,
             };
-            let progress = (value(standby_counters::IS_KNOWN) > 0).then_some(progress);
-            (value(standby_counters::IS_STANDBY) > 0).then_some((peer.node_id, progress))
+            metrics.is_standby.then_some((peer.node_id, metrics.is_standby_known.then_some(progress)))
         })
     }
 
-    pub(super) fn of(formatted_id: ClusterId, reply: &StatusReply<'_>) -> Self {
-        // Clients know the cluster by the directory's id with a random low half. A counter reports that half; zero means not known yet.
-        // The random half distinguishes clusters whose directories have the same id.
-        let random = reply.counters.iter().find(|counter| counter.name == "cluster_id_low");
-        let random = random.map(|counter| counter.value).filter(|random| *random != 0);
+    /// Of a node that it doesn't know, all are zero.
+    pub(crate) fn metrics_of_peer(&self, peer: u16) -> PeerMetrics {
+        self.peer_metrics.get(&peer).copied().unwrap_or_default()
+    }
+
+    /// `None`: the node has no such text, or hides it from this client.
+    pub(crate) fn find_text(&self, kind: TextKind) -> Option<&str> {
+        self.texts.iter().find(|text| text.kind == kind).map(|text| &*text.text)
+    }
+
+    pub(crate) fn add_counter(&mut self, name: &str, value: u64) {
+        self.counters.push((name.to_owned(), value));
+        match name.split_once('.').and_then(|(name, peer)| Some((name, peer.parse().ok()?))) {
+            Some((name, peer)) => self.peer_metrics.entry(peer).or_default().set(name, value),
+            None => self.metrics.set(name, value),
+        }
+    }
+
+    pub(super) fn of(formatted_id: ClusterId, reply: &StatusReply<'_>, texts: &[StatusText]) -> Self {
         let peers = reply.peers.iter().map(|peer| PeerStatus {
             node_id: peer.node_id.0,
             is_connected: peer.connected,
@@ -140,8 +156,8 @@ impl NodeStatus {
             match_stable: peer.match_stable.0,
             state: peer.state.as_str(),
         });
-        Self {
-            cluster_id: random.map_or(formatted_id, |random| formatted_id.with_random_half(random)),
+        let mut status = Self {
+            cluster_id: formatted_id,
             formatted_id,
             node_id: reply.node_id.0,
             role: reply.role,
@@ -160,8 +176,17 @@ impl NodeStatus {
             uptime: Duration::from_millis(reply.uptime_ms),
             version: reply.version.to_owned(),
             peers: peers.collect(),
-            counters: reply.counters.iter().map(|counter| (counter.name.to_owned(), counter.value)).collect(),
+            counters: Vec::new(),
+            metrics: Box::default(),
+            peer_metrics: BTreeMap::new(),
+            texts: texts.to_vec(),
+        };
+        reply.counters.iter().for_each(|counter| status.add_counter(&counter.name, counter.value));
+        // The random half distinguishes clusters whose directories have the same id.
+        if status.metrics.cluster_id_low != 0 {
+            status.cluster_id = formatted_id.with_random_half(status.metrics.cluster_id_low);
         }
+        status
     }
 }
 
@@ -251,9 +276,9 @@ impl Handler for StatusRound {
         message: &ServerMessage<'_>,
     ) -> Result<Flow, Error> {
         match message {
-            ServerMessage::Status(status) => {
+            ServerMessage::Status { status, texts } => {
                 let cluster_id = self.clusters[link.server()].unwrap_or_default();
-                self.answers[link.server()] = Some(NodeStatus::of(cluster_id, status));
+                self.answers[link.server()] = Some(NodeStatus::of(cluster_id, status, texts));
             }
             ServerMessage::RequestError { text, .. } => links.disconnect(link, text),
             _ => links.disconnect(link, "it sent an unexpected message"),

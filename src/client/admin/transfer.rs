@@ -43,7 +43,7 @@ impl Admin {
                         TransferOutcome::InProgress => Verdict::Failed(Error::TransferInProgress),
                         TransferOutcome::NotLeader(_) => Verdict::Retry(None),
                     },
-                    ServerMessage::Status(status) => match status.leader_id {
+                    ServerMessage::Status { status, .. } => match status.leader_id {
                         Some(leader) if leader != to => Verdict::LeaderIs(leader),
                         // The status names `to` as the leader. If `to` itself has answered, its role must agree.
                         Some(_) if status.node_id != to || status.role == NodeRole::Leader => {

@@ -94,20 +94,17 @@ impl Cluster {
     fn ask_for_reason(&self, limit: Duration) -> Option<String> {
         let answers = self.clone().with_timeout(limit.min(ANSWER_TIMEOUT)).status().ok()?;
         let nodes: Vec<_> = answers.into_iter().filter_map(|(_, answer)| answer.ok()).collect();
-        let counter = |node: &NodeStatus, wanted: &str| {
-            node.counters.iter().find(|(name, _)| name == wanted).map_or(0, |(_, value)| *value)
-        };
         let answers = |leader| nodes.iter().any(|node| node.node_id == leader);
         if nodes.iter().any(|node| node.leader_id.is_some_and(|leader| !answers(leader))) {
             // The nodes have a leader, but this client can't reach it.
             return None;
         }
-        if nodes.iter().any(|node| counter(node, "batcher_voters_unmet") > 0) {
+        if nodes.iter().any(|node| node.metrics.voters_unmet > 0) {
             return Some(
                 "a new cluster starts when all its nodes have connected; start the others".to_owned(),
             );
         }
-        let is_full = |node: &&NodeStatus| counter(node, "log_writer_refusal") == DISK_FULL;
+        let is_full = |node: &&NodeStatus| node.metrics.log_refusal == DISK_FULL;
         let full: Vec<String> = nodes.iter().filter(is_full).map(|node| node.node_id.to_string()).collect();
         let plural = if full.len() > 1 { "s" } else { "" };
         (!full.is_empty()).then(|| format!("disk full on node{plural} {}; free some space", full.join(", ")))

@@ -13,12 +13,10 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for a node that is starting.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The counter of a node's status with the number of voters that it has never connected to.
-const VOTERS_UNMET: &str = "batcher_voters_unmet";
 
 /// Whether the node has not yet connected to all voters of its new cluster. Such a node refuses subscribers.
 fn waits_for_cluster(status: &NodeStatus) -> bool {
-    status.counters.iter().any(|(name, count)| name == VOTERS_UNMET && *count > 0)
+    status.metrics.voters_unmet > 0
 }
 
 impl Cluster {

@@ -669,9 +669,9 @@ fn send_status(node: u16, state: &State, stream: &mut TcpStream, request_id: u64
         uptime_ms: 12,
         version: "test",
         peers: Vec::new(),
-        counters: vec![crate::protocol::client::Counter { name: "batches", value: 3 }],
+        counters: vec![crate::protocol::client::Counter { name: "batches".into(), value: 3 }],
     };
-    send(stream, &ServerMessage::Status(Box::new(status)));
+    send(stream, &ServerMessage::Status { status: Box::new(status), texts: Vec::new() });
 }
 
 /// Sends all entries from the one that contains the start.

@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::ClusterId;
 use crate::client::{Cluster, Error, NodeStatus};
-use crate::metrics::names;
 
 /// A status waits this long for a node that hangs.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,27 +46,23 @@ impl Facts {
     fn of(all: &[NodeStatus]) -> Option<Self> {
         let newest = all.iter().filter(|it| it.leader_id.is_some()).max_by_key(|it| it.commit_index)?;
         // `u64::MAX` stands for no limit.
-        let lowest = |name: &str| {
-            let values = all.iter().flat_map(|it| &it.counters).filter(|(known, _)| known == name);
-            values.map(|(_, value)| *value).min().filter(|value| *value != u64::MAX)
-        };
-        let value = |name: &str| {
-            newest.counters.iter().find(|(known, _)| known == name).map_or(0, |(_, value)| *value)
-        };
+        let lowest =
+            |limit_of: fn(&NodeStatus) -> u64| all.iter().map(limit_of).min().filter(|it| *it != u64::MAX);
         // Producers don't count if the cluster deletes them when a new name needs their place. Such a producer is called unused if it is
         // active, and unneeded if it has expired.
-        let used = |name| value(name).saturating_sub(value(names::PRODUCERS_UNUSED));
-        let active = Usage { count: used(names::PRODUCERS_ACTIVE), max: value(names::PRODUCERS_MAX) };
+        let used = |count: u64| count.saturating_sub(newest.metrics.producers_unused);
+        let active =
+            Usage { count: used(newest.metrics.producers_active), max: newest.metrics.producers_max };
         let all_names = Usage {
-            count: used(names::PRODUCERS).saturating_sub(value(names::PRODUCERS_UNNEEDED)),
-            max: value(names::PRODUCERS_NAMES_MAX),
+            count: used(newest.metrics.producers).saturating_sub(newest.metrics.producers_unneeded),
+            max: newest.metrics.producers_names_max,
         };
         let percent = |usage: &Usage| usage.count * 100 / usage.max.max(1);
         let fullest = if percent(&active) >= percent(&all_names) { active } else { all_names };
         Some(Self {
             cluster_id: newest.cluster_id,
-            retention_ms: lowest(names::RETENTION_AGE_NS).map(|ns| ns / NS_PER_MS),
-            retention_bytes: lowest(names::RETENTION_BYTES),
+            retention_ms: lowest(|node| node.metrics.retention_age_ns).map(|ns| ns / NS_PER_MS),
+            retention_bytes: lowest(|node| node.metrics.retention_bytes),
             producers: fullest.count,
             producers_max: fullest.max,
         })

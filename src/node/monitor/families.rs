@@ -15,7 +15,6 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::Monitor;
 use crate::metrics::{BucketCount, ConsumerGauges, CounterKey, names};
-use crate::protocol::client::standby_counters;
 
 /// The first upper bound of a histogram's buckets. Each further one is twice as high.
 const BUCKET_NS_MIN: u64 = 50_000;
@@ -268,28 +267,24 @@ pub static FAMILIES: &[Family] = &[
         ),
     ),
     gauge("is_standby", "1 if the node is a standby node", Source::Counter(names::IS_STANDBY, 1.0)),
-    gauge(
-        "peer_is_standby",
-        "1 if the peer is a standby node",
-        Source::Peers(standby_counters::IS_STANDBY, 1.0),
-    ),
+    gauge("peer_is_standby", "1 if the peer is a standby node", Source::Peers(names::PEER_IS_STANDBY, 1.0)),
     gauge(
         "standby_behind_events",
         "Committed events that the standby node has not stored, at the leader. Missing until it has reported to this node",
-        Source::Standbys(standby_counters::EVENTS_BEHIND, 1.0),
+        Source::Standbys(names::STANDBY_EVENTS_BEHIND, 1.0),
     ),
     in_unit(
         BaseUnit::Seconds,
         gauge(
             "standby_behind",
             "Time since the first of these events was written",
-            Source::Standbys(standby_counters::BEHIND_US, 1e6),
+            Source::Standbys(names::STANDBY_BEHIND_US, 1e6),
         ),
     ),
     gauge(
         "standby_restorable",
         "1 if a new cluster can be restored from the standby node, by its last report",
-        Source::Standbys(standby_counters::CAN_BE_RESTORED, 1.0),
+        Source::Standbys(names::STANDBY_CAN_BE_RESTORED, 1.0),
     ),
     gauge("clients", "Open client connections", Source::Counter("clients", 1.0)),
     gauge(
@@ -574,7 +569,7 @@ impl Reading {
             Source::Peers(name, per_unit) | Source::Standbys(name, per_unit) => {
                 let is_for_all = matches!(family.source, Source::Peers(..));
                 let has_value =
-                    |peer: &u16| is_for_all || self.value(standby_counters::IS_KNOWN, Some(*peer)) > 0;
+                    |peer: &u16| is_for_all || self.value(names::STANDBY_IS_KNOWN, Some(*peer)) > 0;
                 self.peers().filter(has_value).try_for_each(|peer| {
                     // A counter stores a negative value, such as a clock offset, in two's complement.
                     let value = self.value(name, Some(peer)) as i64 as f64 / per_unit;

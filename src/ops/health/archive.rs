@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Finding, counter, finding};
+use super::{Finding, finding};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::{counted, days_text};
 use crate::client::ArchiveState;
 use crate::entry::{ArchivedTopic, FOREVER_NS, KeepRule, Span};
-use crate::metrics::names;
 use crate::{Cluster, Error, Members, NodeRole, NodeStatus};
 
 const ONLY_READABLE: &str = "the rules and their counts cover only the topics that this client may read; an administrator sees all topics";
@@ -143,7 +142,7 @@ pub fn find_consumer_without_lists(cluster: &Cluster, members: &Members) -> Resu
 }
 
 pub(super) fn check_archive(status: &NodeStatus) -> Option<Finding> {
-    let missing = counter(status, names::ARCHIVE_MISSING);
+    let missing = status.metrics.archive_missing;
     (missing > 0).then(|| {
         let advice = "It copies them from the other nodes; `tercet topic keep` shows who has them";
         finding(
@@ -156,8 +155,8 @@ pub(super) fn check_archive(status: &NodeStatus) -> Option<Finding> {
 
 /// Names the rule of a restore, on the leader. The archive grows until the operator ends that rule.
 pub(super) fn check_restore_rule(status: &NodeStatus) -> Option<Finding> {
-    (status.role == NodeRole::Leader && counter(status, names::HAS_RESTORE_RULE) > 0).then(|| {
-        let option = match counter(status, names::RESTORE_RULE_AGE_BEFORE_NS) {
+    (status.role == NodeRole::Leader && status.metrics.has_restore_rule).then(|| {
+        let option = match status.metrics.restore_rule_age_before_ns {
             0 => "--stop".to_owned(),
             age_ns => format!("--for {}", days_text(age_ns)),
         };

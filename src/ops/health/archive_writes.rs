@@ -4,12 +4,11 @@
 //! many voters fail. The check only reads the answers of the nodes.
 
 use super::standbys::is_standby;
-use super::{Finding, counter, finding};
-use crate::metrics::names;
+use super::{Finding, finding};
 use crate::{NodeRole, NodeStatus};
 
 fn is_failing(status: &NodeStatus) -> bool {
-    counter(status, names::ARCHIVE_IS_FAILING) > 0
+    status.metrics.archive_is_failing
 }
 
 /// `answers` are all nodes that have answered, and the cluster has `voter_count` voters.
@@ -19,7 +18,7 @@ pub(super) fn check_archive_writes(
     voter_count: usize,
 ) -> Option<Finding> {
     // The numbers are those of `DiskErrorKind`.
-    let cause = match counter(status, names::ARCHIVE_FAILURE) {
+    let cause = match status.metrics.archive_failure {
         1 => "Its disk is full",
         2 => "It has too many open files",
         3 => "It lacks a permission, and its log names the file",

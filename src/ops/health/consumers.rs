@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Row, counter};
+use super::Row;
 use crate::NodeRole;
 use crate::base::document::Document;
 use crate::base::units::age_text;
-use crate::metrics::names;
 
 /// Information that does not count as a problem. Any client may ask for the status, so the summary names no consumer.
 #[derive(Debug)]
@@ -28,8 +27,8 @@ impl ConsumerSummary {
         let leader =
             nodes().filter(|status| status.role == NodeRole::Leader).max_by_key(|status| status.term);
         Self {
-            behind_ms: leader.map(|leader| counter(leader, names::CONSUMER_BEHIND_MS)),
-            dead_letters: nodes().map(|status| counter(status, names::DEAD_LETTERS)).sum(),
+            behind_ms: leader.map(|leader| leader.metrics.consumer_behind_ms),
+            dead_letters: nodes().map(|status| status.metrics.dead_letters).sum(),
         }
     }
 

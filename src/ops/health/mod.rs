@@ -1,6 +1,5 @@
 //! What the nodes report, and what is wrong: for `status`, `top`, `web` and the lists.
 //!
-//! A node answers with its status and a list of named counters. A missing counter counts as zero.
 //! This module only asks the nodes, and changes nothing in the cluster.
 
 pub mod archive;
@@ -21,7 +20,6 @@ use std::time::Duration;
 
 use crate::base::ids::Offset;
 use crate::entry::Span;
-use crate::metrics::names;
 use crate::{Error, NodeStatus};
 
 /// A server and its answer.
@@ -40,12 +38,6 @@ pub fn finding(note: impl Into<String>, advice: impl Into<String>, playbook: &'s
     Finding { note: note.into(), advice: advice.into(), playbook }
 }
 
-/// The value of a counter, or 0.
-pub fn counter(status: &NodeStatus, wanted: &str) -> u64 {
-    let found = status.counters.iter().find(|(name, _)| name == wanted);
-    found.map_or(0, |(_, value)| *value)
-}
-
 /// The node's events after this offset. Only the offsets of the newest jump are left out, because the status has no other jump.
 pub fn count_events_after(status: &NodeStatus, offset: u64) -> u64 {
     let later = Span::new(Offset(offset + 1), Offset(status.last_offset.unwrap_or(0) + 1));
@@ -54,23 +46,7 @@ pub fn count_events_after(status: &NodeStatus, offset: u64) -> u64 {
 
 /// The offsets that the newest jump has skipped. Empty: there was none.
 pub fn last_jump(status: &NodeStatus) -> Span {
-    Span::new(
-        Offset(counter(status, names::JUMP_FIRST_OFFSET)),
-        Offset(counter(status, names::JUMP_NEXT_OFFSET)),
-    )
-}
-
-/// The values of a counter that exists for each peer, by node id. The counter of a peer is called `NAME.ID`.
-fn peer_counters<'a>(status: &'a NodeStatus, wanted: &str) -> impl Iterator<Item = (u16, u64)> + use<'a> {
-    let prefix = format!("{wanted}.");
-    let value =
-        move |(name, value): &(String, u64)| Some((name.strip_prefix(&prefix)?.parse().ok()?, *value));
-    status.counters.iter().filter_map(value)
-}
-
-/// The value of the counter `wanted` for one peer, or 0.
-pub fn peer_counter(status: &NodeStatus, wanted: &str, peer: u16) -> u64 {
-    peer_counters(status, wanted).find(|(id, _)| *id == peer).map_or(0, |(_, value)| value)
+    Span::new(Offset(status.metrics.jump_first_offset), Offset(status.metrics.jump_next_offset))
 }
 
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

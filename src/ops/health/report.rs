@@ -11,10 +11,9 @@ use super::problems::{Problem, entries_to_repair, find_problems, is_recovering, 
 use super::service::service_to_json;
 use super::standbys::{role_of, standbys_to_json};
 use super::tables::tables_to_json;
-use super::{Row, checksum_text, counter, slowest};
+use super::{Row, checksum_text, slowest};
 use crate::base::limits::CLUSTER_VERSION_MIN;
 use crate::client::SlowEvent;
-use crate::metrics::names;
 
 /// The cluster versions whose data directories the previous release can read. A node that repairs its log reports zero.
 const DOWNGRADE_VERSIONS: RangeInclusive<u64> = 1..=CLUSTER_VERSION_MIN as u64;
@@ -74,8 +73,8 @@ pub fn node_to_json((server, row): &Row) -> Value {
         "durability": status.durability.as_str(),
         "uptime_ms": status.uptime.as_millis() as u64,
         "version": status.version,
-        "cluster_version": counter(status, names::CLUSTER_VERSION),
-        "downgrade_possible": DOWNGRADE_VERSIONS.contains(&counter(status, names::CLUSTER_VERSION)),
+        "cluster_version": status.metrics.cluster_version,
+        "downgrade_possible": DOWNGRADE_VERSIONS.contains(&status.metrics.cluster_version),
         "mending_entries": entries_to_repair(status),
         "in_doubt": is_recovering(status),
         "rolled_back": is_rolled_back(status),

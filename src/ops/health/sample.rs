@@ -7,11 +7,10 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use super::Row;
 use super::problems::{Problem, find_problems};
 use super::stages::Stages;
-use super::{Row, counter};
 use crate::client::{Latency, SlowEvent};
-use crate::metrics::names;
 use crate::{Cluster, Error, NodeRole, NodeStatus};
 
 /// The maximum length of [`History::rates`], which `tercet top` shows as bars.
@@ -52,9 +51,7 @@ impl Sample {
     /// The number of events ever published. `None` if no node answered.
     fn events(&self) -> Option<u64> {
         self.answers()
-            .map(|status| {
-                status.last_offset.unwrap_or(0).saturating_sub(counter(status, names::OFFSETS_SKIPPED))
-            })
+            .map(|status| status.last_offset.unwrap_or(0).saturating_sub(status.metrics.offsets_skipped))
             .max()
     }
 }
@@ -116,7 +113,7 @@ fn compare(before: &Sample, now: &Sample, latency: Option<&Latency>, period: Dur
     // A node counts from its own start, so only the same node can be compared.
     let bytes = now.leader().map_or(0.0, |leader| {
         let of_node = |status: &&NodeStatus| status.node_id == leader.node_id;
-        let committed = |status: &NodeStatus| counter(status, names::BYTES_COMMITTED);
+        let committed = |status: &NodeStatus| status.metrics.bytes_committed;
         before.answers().find(of_node).map_or(0.0, |old| per_s(committed(old), committed(leader)))
     });
     // The slowest events need no limit of their age, because the leader keeps only those of the last one to two minutes.

@@ -5,15 +5,15 @@
 
 use serde_json::{Value, json};
 
-use super::{Finding, Row, counter, finding};
+use super::{Finding, Row, finding};
 use crate::NodeStatus;
 use crate::base::clock::NS_PER_S;
 use crate::base::document::Document;
 use crate::base::service::{Agreement, ServiceCondition};
+use crate::base::status::TextKind;
 use crate::base::text::shown;
 use crate::base::units::{counted, duration_text, size_text};
 use crate::entry::COMPARISONS_SINCE;
-use crate::metrics::{join_text, names};
 use crate::ops::health::Unhealthy;
 
 const PAGE: &str = "service-does-not-work.md";
@@ -23,33 +23,27 @@ const LONG_MS: u64 = 10_000;
 pub(super) const FREE_STATES_MIN: u64 = 3;
 
 fn condition_of(status: &NodeStatus) -> ServiceCondition {
-    ServiceCondition::from_code(counter(status, names::SERVICE_CONDITION)).unwrap_or_default()
+    ServiceCondition::from_code(status.metrics.service_condition).unwrap_or_default()
 }
 
 fn agreement_of(status: &NodeStatus) -> Agreement {
-    Agreement::from_code(counter(status, names::SERVICE_AGREEMENT))
+    Agreement::from_code(status.metrics.service_agreement)
 }
 
 /// Whether the cluster has a service, and each node can compare its state.
 pub fn can_compare_states(rows: &[Row]) -> bool {
     let nodes = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
     nodes().any(|status| condition_of(status).has_state())
-        && nodes().all(|status| counter(status, names::CLUSTER_VERSION) >= COMPARISONS_SINCE.into())
+        && nodes().all(|status| status.metrics.cluster_version >= COMPARISONS_SINCE.into())
 }
 
-/// A text that the node has encoded in its counters. `None` if the text is empty, or the node hides it from this client.
-fn text_of(status: &NodeStatus, name: &str) -> Option<String> {
-    Some(join_text(name, &status.counters)).filter(|text| !text.is_empty())
-}
-
-/// Formats a counter of milliseconds as whole seconds. `None` unless the time is over [`LONG_MS`].
-fn long_time(status: &NodeStatus, name: &str) -> Option<String> {
-    let ms = counter(status, name);
+/// As whole seconds. `None` unless the time is over [`LONG_MS`].
+fn long_time(ms: u64) -> Option<String> {
     (ms > LONG_MS).then(|| duration_text(ms / 1000 * NS_PER_S))
 }
 
 fn reason_of(status: &NodeStatus) -> Option<String> {
-    text_of(status, names::SERVICE_PROBLEM).map(|text| format!("Reason: {text}"))
+    status.find_text(TextKind::ServiceProblem).map(|text| format!("Reason: {text}"))
 }
 
 /// `all` are the nodes that have answered.
@@ -83,7 +77,7 @@ pub fn require_service(rows: &[Row]) -> Result<(), Unhealthy> {
             (None, ServiceCondition::None) => "it runs no service".to_owned(),
             // A paused service works: it only waits until more of its outputs are in the log.
             (None, ServiceCondition::Running | ServiceCondition::Paused)
-                if counter(status, names::SERVICE_IS_STARTING) == 0 =>
+                if !status.metrics.service_is_starting =>
             {
                 return None;
             }
@@ -103,7 +97,7 @@ pub fn require_service(rows: &[Row]) -> Result<(), Unhealthy> {
 const SAME_PROGRAM: &str = "Run the same deterministic program on all nodes";
 
 fn check_agreement(status: &NodeStatus) -> Option<Finding> {
-    if counter(status, names::SERVICE_WAS_OUTVOTED) > 0 {
+    if status.metrics.service_was_outvoted {
         let advice = format!("It has loaded the majority's state. {SAME_PROGRAM}");
         return Some(finding("the service was outvoted in the last ten minutes", advice, PAGE));
     }
@@ -113,7 +107,7 @@ fn check_agreement(status: &NodeStatus) -> Option<Finding> {
 }
 
 fn check_save(status: &NodeStatus) -> Option<Finding> {
-    if let Some(time) = long_time(status, names::SERVICE_SAVING_MS) {
+    if let Some(time) = long_time(status.metrics.service_saving_ms) {
         let advice = "The state is large, or `save` hangs. Meanwhile no other node saves, and the log grows";
         return Some(finding(format!("has been saving the service's state for {time}"), advice, PAGE));
     }
@@ -130,10 +124,10 @@ fn check_failed_save(status: &NodeStatus) -> Option<Finding> {
 }
 
 fn check_space(status: &NodeStatus) -> Option<Finding> {
-    let free = counter(status, names::DISK_FREE_BYTES);
-    let state = counter(status, names::SERVICE_SAVED_BYTES);
+    let free = status.metrics.disk_free_bytes;
+    let state = status.metrics.service_saved_bytes;
     // A disk size of zero means that the node has not reported its disk, so the free space is unknown.
-    (counter(status, names::DISK_SIZE_BYTES) > 0 && free < state.saturating_mul(FREE_STATES_MIN)).then(|| {
+    (status.metrics.disk_size_bytes > 0 && free < state.saturating_mul(FREE_STATES_MIN)).then(|| {
         let note = format!("little space for the service's state of {} MiB: {} MiB left", state >> 20, free >> 20);
         let advice = "The log is trimmed only after the next save. Enlarge the disk, or stop the publishers until the service has saved";
         finding(note, advice, "disk-full.md")
@@ -144,10 +138,10 @@ fn check_space(status: &NodeStatus) -> Option<Finding> {
 fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
     let reason = || reason_of(status);
     let in_log = || reason().unwrap_or_else(|| "The log of the node has the reason".to_owned());
-    let behind = super::count_events_after(status, counter(status, names::SERVICE_OFFSET));
+    let behind = super::count_events_after(status, status.metrics.service_offset);
     let has_service = |other: &&NodeStatus| condition_of(other) != ServiceCondition::None;
     let (note, advice) = match condition_of(status) {
-        ServiceCondition::Stopped if counter(status, names::SERVICE_HAS_LATER_STATE) > 0 => (
+        ServiceCondition::Stopped if status.metrics.service_has_later_state => (
             "the service has stopped; a later state is saved".to_owned(),
             format!("A restart tries that state. {}", in_log()),
         ),
@@ -171,7 +165,7 @@ fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
             format!("It continues with their next snapshot. {SAME_PROGRAM}"),
         ),
         // The node knows no stored state of a service, so it needs to run none.
-        ServiceCondition::None if counter(status, names::SERVICE_SAVED_AT) == 0 => return None,
+        ServiceCondition::None if status.metrics.service_saved_at == 0 => return None,
         ServiceCondition::None if all.iter().any(has_service) => {
             ("it runs no service, but others do".to_owned(), "Run the same program on all nodes".to_owned())
         }
@@ -181,7 +175,7 @@ fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
         ),
         // The service works, so `?` returns no finding unless its outputs have waited long.
         ServiceCondition::Loading | ServiceCondition::Running | ServiceCondition::Paused => (
-            format!("outputs of the service have waited for {}", long_time(status, names::SERVICE_OUTPUTS_WAITING_MS)?),
+            format!("outputs of the service have waited for {}", long_time(status.metrics.service_outputs_waiting_ms)?),
             "Only the leader writes them. Check that it can write, and that its service runs the same program".to_owned(),
         ),
     };
@@ -192,18 +186,19 @@ fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
 pub fn describe_services(rows: &[Row]) -> Vec<String> {
     let nodes = rows.iter().filter_map(|(_, row)| row.as_ref().ok());
     let describe = |status: &NodeStatus| {
-        let name = text_of(status, names::SERVICE_NAME).map_or_else(String::new, |name| format!(" '{name}'"));
-        let saved = match counter(status, names::SERVICE_SAVED_OFFSET) {
+        let name =
+            status.find_text(TextKind::ServiceName).map_or_else(String::new, |name| format!(" '{name}'"));
+        let saved = match status.metrics.service_saved_offset {
             0 => String::new(),
-            offset => format!(
-                ", saved at offset {offset} ({})",
-                size_text(counter(status, names::SERVICE_SAVED_BYTES))
-            ),
+            offset => {
+                format!(", saved at offset {offset} ({})", size_text(status.metrics.service_saved_bytes))
+            }
         };
         let condition = condition_of(status).name().replace('_', " ");
-        let offset = counter(status, names::SERVICE_OFFSET);
-        let version = text_of(status, names::SERVICE_VERSION)
-            .map_or_else(String::new, |version| format!(", version {}", shown(&version)));
+        let offset = status.metrics.service_offset;
+        let version = status
+            .find_text(TextKind::ServiceVersion)
+            .map_or_else(String::new, |version| format!(", version {}", shown(version)));
         format!(
             "service{name} on node {}: {condition}, has applied offset {offset}{saved}{version}",
             status.node_id
@@ -220,19 +215,19 @@ pub(super) fn service_to_json(status: &NodeStatus) -> Value {
         return Value::Null;
     }
     json!({
-        "name": text_of(status, names::SERVICE_NAME),
-        "version": text_of(status, names::SERVICE_VERSION),
+        "name": status.find_text(TextKind::ServiceName),
+        "version": status.find_text(TextKind::ServiceVersion),
         "agreement": agreement_of(status).name(),
-        "was_outvoted": counter(status, names::SERVICE_WAS_OUTVOTED) > 0,
+        "was_outvoted": status.metrics.service_was_outvoted,
         "condition": condition_of(status).name(),
-        "offset": counter(status, names::SERVICE_OFFSET),
-        "events_behind": super::count_events_after(status, counter(status, names::SERVICE_OFFSET)),
-        "saved_offset": counter(status, names::SERVICE_SAVED_OFFSET),
-        "saved_bytes": counter(status, names::SERVICE_SAVED_BYTES),
-        "has_later_state": counter(status, names::SERVICE_HAS_LATER_STATE) > 0,
-        "saving_ms": counter(status, names::SERVICE_SAVING_MS),
-        "outputs_waiting_ms": counter(status, names::SERVICE_OUTPUTS_WAITING_MS),
-        "problem": text_of(status, names::SERVICE_PROBLEM),
+        "offset": status.metrics.service_offset,
+        "events_behind": super::count_events_after(status, status.metrics.service_offset),
+        "saved_offset": status.metrics.service_saved_offset,
+        "saved_bytes": status.metrics.service_saved_bytes,
+        "has_later_state": status.metrics.service_has_later_state,
+        "saving_ms": status.metrics.service_saving_ms,
+        "outputs_waiting_ms": status.metrics.service_outputs_waiting_ms,
+        "problem": status.find_text(TextKind::ServiceProblem),
     })
 }
 

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Finding, Row, counter, finding, peer_counter};
+use super::{Finding, Row, finding};
 use crate::base::units::{age_text, counted};
-use crate::metrics::names;
 use crate::{NodeRole, NodeStatus, StandbyProgress};
 
 const PAGE: &str = "second-site.md";
@@ -17,7 +16,7 @@ const PAGE: &str = "second-site.md";
 const BEHIND_MAX: Duration = Duration::from_secs(10);
 
 pub fn is_standby(status: &NodeStatus) -> bool {
-    counter(status, names::IS_STANDBY) > 0
+    status.metrics.is_standby
 }
 
 /// The role that users see. A standby node reports its Raft role, learner, so a counter tells the two apart.
@@ -31,7 +30,7 @@ pub fn count_first_site(status: &NodeStatus) -> usize {
 }
 
 pub fn is_connected(leader: &NodeStatus, standby: u16) -> bool {
-    peer_counter(leader, names::PEER_IS_CONNECTED, standby) > 0
+    leader.metrics_of_peer(standby).is_connected
 }
 
 /// Finds at most one problem for each standby node in the leader's status. `has_silent_row(id)` is true if a listed server that did not
@@ -76,7 +75,7 @@ const UNRESTORABLE: &str =
 
 /// Finds a problem in a standby node's own status, for the case that no leader has answered.
 pub(super) fn check_without_leader(status: &NodeStatus) -> Option<Finding> {
-    if counter(status, names::IS_UNRESTORABLE) > 0 {
+    if status.metrics.is_unrestorable {
         return Some(finding("this standby node cannot be restored now", UNRESTORABLE, PAGE));
     }
     let advice = "Either its line is broken, or the first site has no leader, or it refuses this node; the log of this node says why. Find \

@@ -9,11 +9,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::service::FREE_STATES_MIN;
-use super::{ANSWER_TIMEOUT, Finding, Row, counter, finding};
+use super::{ANSWER_TIMEOUT, Finding, Row, finding};
 use crate::base::document::Document;
 use crate::base::service::ServiceCondition;
+use crate::base::status::TextKind;
 use crate::base::units::{age_text, counted, size_text};
-use crate::metrics::{join_text, names};
 use crate::ops::health::Unhealthy;
 use crate::{Cluster, Error, NodeRole, NodeStatus, TableStatus};
 
@@ -24,11 +24,11 @@ const FULL_PERCENT: u64 = 80;
 const LATE_MIN: Duration = Duration::from_secs(10);
 
 fn condition_of(status: &NodeStatus) -> ServiceCondition {
-    ServiceCondition::from_code(counter(status, names::TABLES_CONDITION)).unwrap_or_default()
+    ServiceCondition::from_code(status.metrics.tables_condition).unwrap_or_default()
 }
 
 fn problem_of(status: &NodeStatus) -> Option<String> {
-    Some(join_text(names::TABLES_PROBLEM, &status.counters)).filter(|text| !text.is_empty())
+    status.find_text(TextKind::TablesProblem).map(str::to_owned)
 }
 
 pub struct ListedTable {
@@ -91,10 +91,7 @@ impl TableList {
 }
 
 fn size_of(status: &NodeStatus) -> TablesSize {
-    TablesSize {
-        bytes: counter(status, names::TABLES_BYTES),
-        limit: counter(status, names::TABLES_BYTES_MAX),
-    }
+    TablesSize { bytes: status.metrics.tables_bytes, limit: status.metrics.tables_bytes_max }
 }
 
 /// `all` are the nodes that have answered.
@@ -137,7 +134,7 @@ fn check_size(status: &NodeStatus) -> Option<Finding> {
 }
 
 fn check_timers(status: &NodeStatus) -> Option<Finding> {
-    let late = Duration::from_millis(counter(status, names::TIMERS_LATE_MS));
+    let late = Duration::from_millis(status.metrics.timers_late_ms);
     (late >= LATE_MIN).then(|| {
         let advice =
             "Check the clocks, the tables and the disks of the nodes, or spread the timers over more time";
@@ -147,9 +144,9 @@ fn check_timers(status: &NodeStatus) -> Option<Finding> {
 
 /// Warns if the next snapshots of the tables may not fit on the disk. A node that reports no disk size is not checked.
 fn check_space(status: &NodeStatus) -> Option<Finding> {
-    let free = counter(status, names::DISK_FREE_BYTES);
-    let bytes = counter(status, names::TABLES_BYTES);
-    (counter(status, names::DISK_SIZE_BYTES) > 0 && free < bytes.saturating_mul(FREE_STATES_MIN)).then(|| {
+    let free = status.metrics.disk_free_bytes;
+    let bytes = status.metrics.tables_bytes;
+    (status.metrics.disk_size_bytes > 0 && free < bytes.saturating_mul(FREE_STATES_MIN)).then(|| {
         let note = format!("little space to save the tables of {} MiB: {} MiB left", bytes >> 20, free >> 20);
         finding(
             note,
@@ -160,7 +157,7 @@ fn check_space(status: &NodeStatus) -> Option<Finding> {
 }
 
 fn check_work(status: &NodeStatus) -> Option<Finding> {
-    let behind = super::count_events_after(status, counter(status, names::TABLES_OFFSET));
+    let behind = super::count_events_after(status, status.metrics.tables_offset);
     let reason = problem_of(status).map(|text| format!("Reason: {text}"));
     let (note, advice) = match condition_of(status) {
         ServiceCondition::Behind => (
@@ -190,8 +187,7 @@ pub fn require_tables(rows: &[Row]) -> Result<(), Unhealthy> {
     let has_tables = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).any(has_begun);
     let explain = |(server, row): &Row| {
         let Ok(status) = row else { return Some(format!("{server}: no answer")) };
-        let is_loading =
-            counter(status, names::TABLES_IS_STARTING) != 0 || (has_tables && !has_begun(status));
+        let is_loading = status.metrics.tables_is_starting || (has_tables && !has_begun(status));
         let note = check_work(status).map(|found| found.note);
         let note = note.or_else(|| is_loading.then(|| "the tables are loading".to_owned()))?;
         Some(format!("node {}: {note}", status.node_id))
@@ -208,11 +204,11 @@ pub(super) fn tables_to_json(status: &NodeStatus) -> Value {
     }
     json!({
         "condition": condition_of(status).name(),
-        "rows": counter(status, names::TABLES_ROWS),
-        "bytes": counter(status, names::TABLES_BYTES),
-        "bytes_max": counter(status, names::TABLES_BYTES_MAX),
-        "offset": counter(status, names::TABLES_OFFSET),
-        "saved_offset": counter(status, names::TABLES_SAVED_OFFSET),
+        "rows": status.metrics.tables_rows,
+        "bytes": status.metrics.tables_bytes,
+        "bytes_max": status.metrics.tables_bytes_max,
+        "offset": status.metrics.tables_offset,
+        "saved_offset": status.metrics.tables_saved_offset,
         "problem": problem_of(status),
     })
 }

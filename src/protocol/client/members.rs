@@ -10,17 +10,6 @@ use crate::base::limits::NODES_MAX;
 use super::super::frame::{wire_choice, wire_enum, wire_struct};
 use super::{ADDRESS_BYTES_MAX, Leader};
 
-/// The counters of a status that describe a standby node. Their names end in a dot and its id.
-pub mod standby_counters {
-    /// 1 on all nodes. Only the leader has the other values.
-    pub const IS_STANDBY: &str = "peer_is_standby";
-    /// 1 once the standby node has reported how far it is.
-    pub const IS_KNOWN: &str = "standby_is_known";
-    pub const CAN_BE_RESTORED: &str = "standby_can_be_restored";
-    pub const EVENTS_BEHIND: &str = "standby_events_behind";
-    pub const BEHIND_US: &str = "standby_behind_us";
-}
-
 wire_enum! {
     /// The kind of a change.
     ChangeKind {

@@ -40,9 +40,7 @@ pub use latency::{
 };
 pub use leader::{Leader, TransferOutcome};
 pub use list::{List, WireItem};
-pub use members::{
-    ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow, MembersAnswer, standby_counters,
-};
+pub use members::{ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow, MembersAnswer};
 pub use permission::Permission;
 pub use producers::{PRODUCERS_PAGE_MAX, ProducerRow};
 pub use publish::{
@@ -70,6 +68,7 @@ use crate::base::limits::{
     FILTERS_MAX, NODES_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX,
 };
 use crate::base::net::Invitation;
+use crate::base::status::{StatusText, TextKind};
 use crate::entry::{Durability, Stored};
 
 use super::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
@@ -352,7 +351,7 @@ wire_messages! {
         /// The reply to a ping.
         PONG => Pong { request_id: u64 },
         /// The reply to a status query.
-        STATUS_REPLY => Status(status: Box<StatusReply<'a>>),
+        STATUS_REPLY => Status { status: Box<StatusReply<'a>>, texts: Vec<StatusText> as list(TextKind::ALL.len()) },
         /// The reply to a commit query.
         COMMIT_REPLY => CommitReply {
             request_id: u64,

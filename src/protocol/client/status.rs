@@ -3,9 +3,12 @@
 //! The batcher answers both queries. Delivery also answers commit queries, and the repair agent status queries. Encoding and decoding
 //! change only the caller's buffers.
 
+use std::borrow::Cow;
+
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{LogIndex, NodeId, Offset, Term};
 use crate::base::limits::NODES_MAX;
+use crate::base::status::{StatusText, TextKind};
 use crate::entry::Durability;
 
 use super::super::frame::{Field, Fields, ProtocolError, put_text, wire_enum, wire_struct};
@@ -84,10 +87,10 @@ pub struct PeerStatus {
 }
 
 /// A named counter of the node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Counter<'a> {
     /// The name, at most 64 bytes. Longer names are shortened.
-    pub name: &'a str,
+    pub name: Cow<'a, str>,
     pub value: u64,
 }
 
@@ -183,6 +186,22 @@ impl<'a> Field<'a> for CommitAnswer<'a> {
 wire_struct!(PeerStatus { node_id, connected, next_index, match_appended, match_stable, state });
 
 wire_struct!(Counter<'a> { name: text(COUNTER_NAME_BYTES_MAX), value });
+
+impl Field<'_> for TextKind {
+    fn put(&self, out: &mut impl ByteWriter) {
+        out.put_u8(*self as u8);
+    }
+
+    fn read(f: &mut Fields<'_>, name: &'static str) -> Result<Self, ProtocolError> {
+        let code = f.u8(name)?;
+        Self::ALL.into_iter().find(|kind| *kind as u8 == code).ok_or_else(|| f.bad_field(name, code.into()))
+    }
+}
+
+/// All texts together leave room for the counters in a client's smallest buffer.
+const STATUS_TEXT_BYTES_MAX: usize = 4096;
+
+wire_struct!(StatusText { kind, unix_seconds, text: text(STATUS_TEXT_BYTES_MAX) });
 
 wire_struct!(StatusReply<'a> {
     request_id,

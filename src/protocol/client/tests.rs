@@ -16,6 +16,7 @@ use crate::base::bytes::ByteWriter;
 use crate::base::ids::{
     COUNTER_MAX, ClusterId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
 };
+use crate::base::status::{StatusText, TextKind};
 use crate::entry::Durability;
 use crate::entry::Passing;
 use crate::protocol::frame::{
@@ -450,12 +451,13 @@ fn status() -> impl Strategy<Value = ServerMessage<'static>> {
             state,
         },
     );
-    let counters = vec((text(64), any::<u64>()).prop_map(|(name, value)| Counter { name, value }), 0..9);
+    let counters =
+        vec((text(64), any::<u64>()).prop_map(|(name, value)| Counter { name: name.into(), value }), 0..9);
     let ids = (any::<u64>(), node(), code(NodeRole::from_code), counter(), option::of(node()));
     let numbers = (proptest::array::uniform6(counter()), any::<[u64; 3]>(), any::<u32>());
     let rest = (durability(), text(64), vec(peer, 0..=7), counters);
     (ids, numbers, rest).prop_map(|(ids, (indexes, words, producers), rest)| {
-        ServerMessage::Status(Box::new(StatusReply {
+        let status = Box::new(StatusReply {
             request_id: ids.0,
             node_id: ids.1,
             role: ids.2,
@@ -475,7 +477,12 @@ fn status() -> impl Strategy<Value = ServerMessage<'static>> {
             version: rest.1,
             peers: rest.2,
             counters: rest.3,
-        }))
+        });
+        let texts = Vec::from_iter(StatusText::new(
+            TextKind::ALL[usize::from(ids.1.0) % TextKind::ALL.len()],
+            rest.1,
+        ));
+        ServerMessage::Status { status, texts }
     })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -44,10 +44,10 @@ fn wait_gone(cluster: &TestCluster, key: &str) {
 
 /// The inodes of the archive's files with the order of this key. Compression leaves the first use of a text as it is.
 fn find_files(dir: &Path, key: &str) -> BTreeSet<u64> {
-    let files = fs::read_dir(dir.join("group-0/archive")).expect("an archive").flatten();
-    let has_key = |file: &fs::DirEntry| {
-        fs::read(file.path()).is_ok_and(|bytes| bytes.windows(key.len()).any(|part| part == key.as_bytes()))
+    let has_key = |file: &PathBuf| {
+        fs::read(file).is_ok_and(|bytes| bytes.windows(key.len()).any(|part| part == key.as_bytes()))
     };
+    let files = super::archive::archive_files(dir).into_iter();
     files.filter(has_key).flat_map(|file| file.metadata()).map(|file| file.ino()).collect()
 }
 

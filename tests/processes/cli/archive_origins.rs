@@ -18,6 +18,13 @@ fn start_with_orders(keys: &[&str]) -> TestCluster {
     cluster
 }
 
+fn copy_data_dir(cluster: &mut TestCluster) -> PathBuf {
+    cluster.nodes[0].stop();
+    let copy = cluster.path("copy");
+    crate::cluster::copy_dir(&cluster.nodes[0].data_dir, &copy);
+    copy
+}
+
 /// Returns the copies.
 fn copy_files(from: &Path, to: &Path) -> Vec<PathBuf> {
     let copy = |file: PathBuf| {
@@ -64,18 +71,19 @@ fn node_refuses_foreign_files() {
 #[test]
 fn restore_refuses_foreign_files() {
     let mut cluster = start_with_orders(&["ada"]);
-    let backup = back_up(&cluster);
-    copy_foreign_files(&backup);
-    run_log("verify", &backup).expect_code(2).expect_line(ADVICE);
-    restore(&mut cluster, &backup, &[]).expect_code(2).expect_line(ADVICE);
+    let input = copy_data_dir(&mut cluster);
+    copy_foreign_files(&input);
+    run_log("verify", &input).expect_code(2).expect_line(ADVICE);
+    restore(&mut cluster, &input, &[]).expect_code(2).expect_line(ADVICE);
 }
 
 #[test]
 fn restore_keeps_the_id_of_the_history() {
     let mut cluster = start_with_orders(&["ada"]);
     let backup = back_up(&cluster);
+    let old = copy_data_dir(&mut cluster);
     restore(&mut cluster, &backup, &[]).expect_code(0);
-    copy_files(&backup, &cluster.nodes[0].data_dir);
+    copy_files(&old, &cluster.nodes[0].data_dir);
     cluster.nodes[0].start();
     archive_orders(&cluster, &["bob"]);
     assert_eq!(read_orders(&cluster), "order of ada\norder of bob\n");
@@ -101,7 +109,9 @@ fn copied_rules_are_ignored_on_a_node() {
     cluster.nodes[0].stop();
     let data_dir = cluster.nodes[0].data_dir.to_str().unwrap();
     let rules = "group-0/archive/rules";
-    fs::copy(back_up(&other).join(rules), Path::new(data_dir).join(rules)).unwrap();
+    let of_other = back_up(&other);
+    let files = super::backup_updates::read_manifest(&of_other).current.unwrap().files;
+    fs::copy(of_other.join(&files[rules][0].key), Path::new(data_dir).join(rules)).unwrap();
     run(&["log", "import-archive", "--input", input.to_str().unwrap(), "--data-dir", data_dir])
         .expect_code(0);
     cluster.nodes[0].start();

@@ -18,7 +18,7 @@ use crate::needs::{Skip, require, skip};
 
 const MIB: u64 = 1 << 20;
 
-fn read_manifest(backup: &Path) -> Manifest {
+pub fn read_manifest(backup: &Path) -> Manifest {
     Manifest::decode(&fs::read(backup.join(MANIFEST_NAME)).expect("a backup")).expect("a manifest")
 }
 

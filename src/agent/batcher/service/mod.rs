@@ -49,8 +49,9 @@ use crate::agent::service::{LocalParts, Question, ServiceLimits};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
 use crate::base::service::{ServiceCondition, ServiceKind};
+use crate::base::status::{StatusText, TextKind};
 use crate::entry::{Comparison, Entry, EntryKind, StatePart};
-use crate::metrics::{Counter, Counters, names, split_text};
+use crate::metrics::{Counter, Counters, names};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::{Producers, StoredService};
@@ -296,23 +297,22 @@ impl Services {
     }
 
     /// The name, the version and the problem of this node's service, for a status. They can show what events contain.
-    pub fn texts(&self, limited: Option<&LimitedClient>) -> Vec<(String, u64)> {
+    pub fn texts(&self, limited: Option<&LimitedClient>) -> Vec<StatusText> {
         let is_visible = |local: &&LocalService| {
             self.kind == ServiceKind::Tables || limited.is_none_or(|client| client.may_read(&local.name))
         };
         let Some(local) = self.local.as_ref().filter(is_visible) else { return Vec::new() };
-        let problem = local
-            .problem
-            .as_ref()
-            .or(local.save_problem.as_ref())
-            .or(local.copy_problem.as_ref())
-            .into_iter();
-        if self.kind == ServiceKind::Tables {
-            return problem.flat_map(|text| split_text(names::TABLES_PROBLEM, text)).collect();
-        }
-        let problem = problem.flat_map(|text| split_text(names::SERVICE_PROBLEM, text));
-        let version = split_text(names::SERVICE_VERSION, &local.version);
-        split_text(names::SERVICE_NAME, &local.name).into_iter().chain(version).chain(problem).collect()
+        let problem = local.problem.as_ref().or(local.save_problem.as_ref()).or(local.copy_problem.as_ref());
+        let problem = problem.map_or("", String::as_str);
+        let texts = match self.kind {
+            ServiceKind::Tables => &[(TextKind::TablesProblem, problem)][..],
+            ServiceKind::Program => &[
+                (TextKind::ServiceName, &*local.name),
+                (TextKind::ServiceVersion, &*local.version),
+                (TextKind::ServiceProblem, problem),
+            ],
+        };
+        texts.iter().filter_map(|(kind, text)| StatusText::new(*kind, text)).collect()
     }
 
     /// Gives this node a service. `at_start` is the last entry that is known to be committed.

@@ -10,9 +10,6 @@ use crate::base::clock::Clock;
 use crate::base::ids::NodeId;
 use crate::base::service::ServiceKind;
 use crate::metrics::{Counter, Counters, names};
-use crate::protocol::client::standby_counters::{
-    BEHIND_US, CAN_BE_RESTORED, EVENTS_BEHIND, IS_KNOWN, IS_STANDBY,
-};
 use crate::protocol::peer::{Report, StandbyReport};
 
 /// The gauges of one peer. Only a leader with a report of that peer knows more than `is_standby`.
@@ -28,11 +25,11 @@ impl PeerCounters {
     fn new(counters: &Counters, node: NodeId) -> Self {
         let register = |name| counters.register_instance(name, node.0);
         Self {
-            is_standby: register(IS_STANDBY),
-            is_known: register(IS_KNOWN),
-            can_be_restored: register(CAN_BE_RESTORED),
-            events_behind: register(EVENTS_BEHIND),
-            behind_us: register(BEHIND_US),
+            is_standby: register(names::PEER_IS_STANDBY),
+            is_known: register(names::STANDBY_IS_KNOWN),
+            can_be_restored: register(names::STANDBY_CAN_BE_RESTORED),
+            events_behind: register(names::STANDBY_EVENTS_BEHIND),
+            behind_us: register(names::STANDBY_BEHIND_US),
         }
     }
 }

@@ -11,13 +11,12 @@ use ratatui::widgets::Sparkline;
 
 use crate::NodeStatus;
 use crate::cli::terminal::output;
-use crate::metrics::names;
 use crate::ops::forms::show;
 use crate::ops::health::consumers::ConsumerSummary;
 use crate::ops::health::sample::{History, RatePoint, Sample};
 use crate::ops::health::stages::Stages;
 use crate::ops::health::standbys::{describe_standbys, role_of};
-use crate::ops::health::{Row, counter, peer_counter, slowest};
+use crate::ops::health::{Row, slowest};
 
 const HEADER: Style = Style::new().add_modifier(Modifier::DIM);
 const PROBLEM: Style = Style::new().fg(Color::Red);
@@ -158,22 +157,22 @@ fn describe_node(sample: &Sample, (server, row): &Row) -> Vec<String> {
     let Ok(status) = row else {
         return vec!["?".to_owned(), server.clone(), "no answer".to_owned()];
     };
-    let bytes = |name| {
-        let gibibytes = counter(status, name) as f64 / f64::from(1 << 30);
+    let bytes = |bytes: u64| {
+        let gibibytes = bytes as f64 / f64::from(1 << 30);
         format!("{} GiB", show::number(gibibytes))
     };
     // Only the leader knows how far the others are.
-    let lag = |leader: &NodeStatus| peer_counter(leader, names::PEER_LAG_ENTRIES, status.node_id);
+    let lag = |leader: &NodeStatus| leader.metrics_of_peer(status.node_id).lag_entries;
     vec![
         status.node_id.to_string(),
         server.clone(),
         role_of(status).to_owned(),
         show::count(status.commit_index as f64),
         show::count(sample.leader().map_or(0, lag) as f64),
-        time_or_dash(counter(status, names::FLUSH_MEAN_US) as f64 * 1e3),
-        bytes(names::LOG_BYTES),
-        bytes(names::DISK_FREE_BYTES),
-        counter(status, names::CLIENTS).to_string(),
+        time_or_dash(status.metrics.flush_mean_us as f64 * 1e3),
+        bytes(status.metrics.log_bytes),
+        bytes(status.metrics.disk_free_bytes),
+        status.metrics.clients.to_string(),
         format!("{} s", show::count(status.uptime.as_secs_f64())),
     ]
 }

@@ -17,9 +17,7 @@ use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::cli::terminal::output;
 use crate::client::ArchiveState;
 use crate::entry::{ERASURES_TOPIC, Erasure, HIDING_SINCE, validate_topic};
-use crate::metrics::names;
 use crate::ops::erase::{self, Found, Rows, Target};
-use crate::ops::health::counter;
 use crate::{Cluster, Error, Event};
 
 /// A retry must not bring an erased event back. But a user who erases a faulty import expects that a second import stores it again.
@@ -110,7 +108,7 @@ fn check_hidden(cluster: &Cluster, target: Target<'_>, found: &Found) -> Result<
         format!(
             "the nodes {missing:?} have not applied it, and can still serve the events; start them, or remove them"
         )
-    } else if counter(&cluster.leader_status()?, names::CLUSTER_VERSION) < HIDING_SINCE.into() {
+    } else if cluster.leader_status()?.metrics.cluster_version < HIDING_SINCE.into() {
         format!(
             "the log serves the events until cluster version {HIDING_SINCE}; upgrade all nodes, and remove `cluster_version_max`"
         )
@@ -253,7 +251,7 @@ fn explain_wait(state: &ArchiveState, erasure: &Erasure, holders: &[u16]) -> Str
 /// A service's snapshots can have erased replies, and retention deletes a snapshot only together with a later event. In a quiet cluster,
 /// the erasure would thus never be complete.
 fn follow_with_event(cluster: &Cluster, target: Target<'_>) -> Result<(), Error> {
-    if counter(&cluster.leader_status()?, names::SERVICE_SAVED_AT) > 0
+    if cluster.leader_status()?.metrics.service_saved_at > 0
         && let Some(erasure) = target.find_erasure(&cluster.archive_state()?)
         && cluster.last_offset()? < Some(erasure.before.0)
     {

@@ -86,10 +86,7 @@ pub fn describe_age(age_ns: u64) -> String {
 
 /// A restore replaces the operator's own rule for `*`. To stop the restore's rule would stop that rule too.
 fn check_rule_before_restore(cluster: &Cluster) -> Result<(), Failure> {
-    match crate::ops::health::counter(
-        &cluster.leader_status()?,
-        crate::metrics::names::RESTORE_RULE_AGE_BEFORE_NS,
-    ) {
+    match cluster.leader_status()?.metrics.restore_rule_age_before_ns {
         0 => Ok(()),
         age_ns => Err(Failure::usage(format!(
             "before the restore, all topics were kept for {0}; first return to that rule, with `tercet topic keep '*' --for {0}`",

@@ -16,11 +16,10 @@ use super::security::check_security;
 use super::service::check_service;
 use super::standbys::{self, check_standbys, count_first_site, is_standby};
 use super::tables::check_tables;
-use super::{Finding, Row, counter, finding, peer_counter, peer_counters};
+use super::{Finding, Row, finding};
 use crate::base::document::Document;
 use crate::base::units::{duration_text, show_ns, size_text};
 use crate::entry::Durability;
-use crate::metrics::names;
 use crate::{Error, NodeRole, NodeStatus};
 
 const HANGING_DISK: &str = "the disk finishes no writes";
@@ -73,32 +72,32 @@ impl Problem {
 
 /// Damaged entries that the node still has to fetch before it joins the cluster.
 pub fn entries_to_repair(status: &NodeStatus) -> u64 {
-    counter(status, names::ENTRIES_LOST).saturating_sub(counter(status, names::ENTRIES_REPAIRED))
+    status.metrics.entries_lost.saturating_sub(status.metrics.entries_repaired)
 }
 
 /// Whether the node may have lost entries that it acknowledged, and has not caught up yet.
 pub fn is_recovering(status: &NodeStatus) -> bool {
-    counter(status, names::IS_RECOVERING) > 0
+    status.metrics.is_recovering
 }
 
 /// Whether other nodes refuse this node because its data directory is not the one they know.
 fn is_refused(status: &NodeStatus) -> bool {
-    counter(status, names::REFUSED_BY) > 0
+    status.metrics.refused_by > 0
 }
 
 /// Whether other nodes refuse this node because it is no member of their cluster.
 fn is_unknown(status: &NodeStatus) -> bool {
-    counter(status, names::UNKNOWN_TO) > 0
+    status.metrics.unknown_to > 0
 }
 
 /// Whether the data directory was replaced by an older copy: other nodes know a later start of this node.
 pub fn is_rolled_back(status: &NodeStatus) -> bool {
-    counter(status, names::IS_ROLLED_BACK) > 0
+    status.metrics.is_rolled_back
 }
 
 /// Why the node's log cannot grow. The numbers are those of `DiskErrorKind`.
 pub fn storage(status: &NodeStatus) -> &'static str {
-    match counter(status, names::LOG_REFUSAL) {
+    match status.metrics.log_refusal {
         0 => "ok",
         1 => "disk full",
         2 => "too many open files",
@@ -108,7 +107,7 @@ pub fn storage(status: &NodeStatus) -> &'static str {
 
 /// Like [`storage`], with the limit of the file size as a cause of its own.
 fn storage_problem(status: &NodeStatus) -> &'static str {
-    if counter(status, names::LOG_IS_SIZE_LIMIT) > 0 {
+    if status.metrics.log_is_size_limit {
         return "file size limit reached (`ulimit -f`)";
     }
     storage(status)
@@ -119,7 +118,7 @@ pub fn write_problem(status: &NodeStatus) -> Option<&'static str> {
     if storage(status) != "ok" {
         return Some(storage_problem(status));
     }
-    (counter(status, names::IS_DISK_STALLED) > 0).then_some(HANGING_DISK)
+    (status.metrics.is_disk_stalled).then_some(HANGING_DISK)
 }
 
 pub fn find_problems(rows: &[Row]) -> Vec<Problem> {
@@ -218,11 +217,11 @@ impl<'a> ClusterView<'a> {
         found.extend(self.check_connections(status));
         found.extend(self.check_standbys(status));
 
-        let bytes = names::RETENTION_BYTES;
-        let age = names::RETENTION_AGE_NS;
+        let bytes = |node: &NodeStatus| node.metrics.retention_bytes;
+        let age = |node: &NodeStatus| node.metrics.retention_age_ns;
         found.extend(self.check_retention(status, "log.retention_bytes", bytes, size_text));
         let other_age = self.check_retention(status, "log.retention_age", age, duration_text);
-        let slack = names::RETENTION_SLACK_AGE_NS;
+        let slack = |node: &NodeStatus| node.metrics.retention_slack_age_ns;
         let check_slack = || self.check_retention(status, "log.retention_slack_age", slack, duration_text);
         found.extend(other_age.or_else(check_slack));
         found.extend(self.check_log(status));
@@ -233,7 +232,7 @@ impl<'a> ClusterView<'a> {
     fn explain_exclusion(&self, status: &NodeStatus) -> Option<Finding> {
         let id = status.node_id;
         let lost_disk = "node-lost-its-disk.md";
-        if counter(status, names::IS_COPY) > 0 {
+        if status.metrics.is_copy {
             let advice = "Stop it. To make a second cluster from a copy, use `tercet restore`";
             return Some(finding("excluded: a copy of a node that runs", advice, "back-up-and-restore.md"));
         }
@@ -277,7 +276,7 @@ impl<'a> ClusterView<'a> {
             );
             return Some(finding("leads a second cluster, without any other node", advice, lost_disk));
         }
-        if counter(status, names::OTHER_CLUSTER) > 0 {
+        if status.metrics.other_cluster > 0 {
             let advice = "If theirs runs, stop this node and keep its data directory. Format a new one with `tercet format --join`. \
                           If you have just restored all nodes, repeat the restore with the same backup, options and list of nodes";
             return Some(finding(
@@ -286,7 +285,7 @@ impl<'a> ClusterView<'a> {
                 "add-and-remove-nodes.md",
             ));
         }
-        (counter(status, names::VOTERS_UNMET) > 0).then(|| {
+        (status.metrics.voters_unmet > 0).then(|| {
             finding(
                 "waiting for nodes",
                 "A new cluster starts when all its nodes have connected. Start the others",
@@ -297,7 +296,7 @@ impl<'a> ClusterView<'a> {
 
     /// Finds two processes with the same node id. Each process has its own nonce, so a node that is listed twice is no problem.
     fn check_duplicate_process(&self, status: &NodeStatus) -> Option<Finding> {
-        let process = |node: &NodeStatus| counter(node, names::PROCESS_NONCE);
+        let process = |node: &NodeStatus| node.metrics.process_nonce;
         self.answers
             .iter()
             .find(|other| other.node_id == status.node_id && process(other) != process(status))?;
@@ -312,8 +311,8 @@ impl<'a> ClusterView<'a> {
     fn check_lag(&self, status: &NodeStatus) -> Option<Finding> {
         // Standby nodes are judged by their lag in time, in `standbys.rs`.
         let leader = self.leader.filter(|leader| leader.node_id != status.node_id && !is_standby(status))?;
-        let lag = peer_counter(leader, names::PEER_LAG_ENTRIES, status.node_id);
-        let lag = lag.max(counter(status, names::MISSING_ENTRIES));
+        let lag = leader.metrics_of_peer(status.node_id).lag_entries;
+        let lag = lag.max(status.metrics.missing_entries);
         (lag >= LAG_ENTRIES_MAX).then(|| {
             let advice = "It catches up by itself, unless its disk or its network is too slow";
             finding(format!("{lag} entries behind the leader"), advice, "a-node-is-slow.md")
@@ -363,16 +362,15 @@ impl<'a> ClusterView<'a> {
 
     /// Reports each member to which this node has no connection, unless another problem explains that.
     fn check_connections(&self, status: &NodeStatus) -> Vec<Finding> {
-        let cut = peer_counters(status, names::PEER_IS_MEMBER).filter_map(|(peer, is_member)| {
-            let of_peer = |name| peer_counter(status, name, peer);
+        let cut = status.peer_metrics.iter().filter_map(|(&peer, of_peer)| {
             let answer = self.answers.iter().find(|other| other.node_id == peer);
             // An excluded or silent peer has its own problem. If all listed servers answered, a peer without an answer is just not listed.
             let may_run = answer.map_or(self.is_complete, |other| self.explain_exclusion(other).is_none());
             let is_reported = self.is_cut_off_standby(peer) || self.is_cut_off_standby(status.node_id);
-            (is_member > 0 && of_peer(names::PEER_IS_CONNECTED) == 0 && may_run && !is_reported).then(|| {
-                let reason = describe_dial_error(of_peer(names::PEER_DIAL_ERROR));
-                let is_insecure = of_peer(names::PEER_DIAL_ERROR) == INSECURE;
-                let advice = if is_insecure || of_peer(names::PEER_DIAL_ERROR) == REFUSED {
+            (of_peer.is_member && !of_peer.is_connected && may_run && !is_reported).then(|| {
+                let reason = describe_dial_error(of_peer.dial_error);
+                let is_insecure = of_peer.dial_error == INSECURE;
+                let advice = if is_insecure || of_peer.dial_error == REFUSED {
                     format!("The log of node {} says why", status.node_id)
                 } else {
                     format!(
@@ -391,13 +389,13 @@ impl<'a> ClusterView<'a> {
         &self,
         status: &NodeStatus,
         setting: &str,
-        counter_name: &str,
+        limit_of: fn(&NodeStatus) -> u64,
         show: fn(u64) -> String,
     ) -> Option<Finding> {
         let voters = self.answers.iter().filter(|other| !is_standby(other));
-        let other = voters.max_by_key(|other| counter(other, counter_name))?;
-        let own = counter(status, counter_name);
-        let largest = counter(other, counter_name);
+        let other = voters.max_by_key(|other| limit_of(other))?;
+        let own = limit_of(status);
+        let largest = limit_of(other);
         (own < largest).then(|| {
             // A node without this limit reports `u64::MAX`.
             let largest = if largest == u64::MAX { "not set".to_owned() } else { show(largest) };
@@ -409,7 +407,7 @@ impl<'a> ClusterView<'a> {
 
     /// All nodes need the same clients file. Otherwise a client's permissions depend on the node.
     fn check_clients(&self, status: &NodeStatus) -> Option<Finding> {
-        let of = |node: &NodeStatus| counter(node, names::CLIENTS_CHECKSUM);
+        let of = |node: &NodeStatus| node.metrics.clients_checksum;
         let own = of(status);
         // Zero means that a node reports no checksum, so that node can't be compared.
         let other = self.answers.iter().find(|other| own > 0 && of(other) > 0 && of(other) != own)?;
@@ -419,7 +417,7 @@ impl<'a> ClusterView<'a> {
 
     /// All nodes should accept the same CAs. While the CA is replaced, a difference is normal between two steps.
     fn check_authorities(&self, status: &NodeStatus) -> Option<Finding> {
-        let of = |node: &NodeStatus| counter(node, names::AUTHORITIES_CHECKSUM);
+        let of = |node: &NodeStatus| node.metrics.authorities_checksum;
         let own = of(status);
         let other = self.answers.iter().find(|other| own > 0 && of(other) > 0 && of(other) != own)?;
         let note = format!("accepts other CAs than node {}", other.node_id);
@@ -443,20 +441,20 @@ impl<'a> ClusterView<'a> {
 
 /// Reports only the most serious problem of the disk.
 fn check_disk(status: &NodeStatus) -> Option<Finding> {
-    let free = counter(status, names::DISK_FREE_BYTES);
-    let size = counter(status, names::DISK_SIZE_BYTES);
-    let flush_us = counter(status, names::FLUSH_MEAN_US);
-    let half_timeout_us = counter(status, names::ELECTION_TIMEOUT_US) / 2;
+    let free = status.metrics.disk_free_bytes;
+    let size = status.metrics.disk_size_bytes;
+    let flush_us = status.metrics.flush_mean_us;
+    let half_timeout_us = status.metrics.election_timeout_us / 2;
     // The timeout is zero until a starting node has updated its gauges.
     let flush_us_max = if half_timeout_us > 0 { FLUSH_US_MAX.min(half_timeout_us) } else { FLUSH_US_MAX };
     if storage(status) != "ok" {
-        let advice = if counter(status, names::LOG_IS_SIZE_LIMIT) > 0 {
+        let advice = if status.metrics.log_is_size_limit {
             "The node can't extend its log. Raise the limit (`LimitFSIZE=` in systemd), and restart the node"
         } else {
             "The node can't extend its log. It continues by itself once this is fixed. Never delete files of the log"
         };
         Some(finding(storage_problem(status), advice, "disk-full.md"))
-    } else if counter(status, names::IS_DISK_STALLED) > 0 {
+    } else if status.metrics.is_disk_stalled {
         let advice = "Check the disk. If the node leads, another one takes over";
         Some(finding(HANGING_DISK, advice, "disk-failing.md"))
     } else if flush_us >= flush_us_max {
@@ -480,7 +478,7 @@ fn check_disk(status: &NodeStatus) -> Option<Finding> {
 
 fn check_damage(status: &NodeStatus) -> Option<Finding> {
     let damaged = entries_to_repair(status);
-    let repaired = counter(status, names::REPAIRED_BEFORE_START);
+    let repaired = status.metrics.repaired_before_start;
     if damaged > 0 {
         let advice = "It fetches them from other nodes, which must run";
         Some(finding(format!("repairing {damaged} damaged entries"), advice, "corruption-reported.md"))
@@ -498,11 +496,11 @@ fn check_damage(status: &NodeStatus) -> Option<Finding> {
 }
 
 fn check_load(status: &NodeStatus) -> Option<Finding> {
-    let clients = counter(status, names::CLIENTS);
-    let limit = counter(status, names::CLIENTS_MAX);
+    let clients = status.metrics.clients;
+    let limit = status.metrics.clients_max;
     // Above zero if the node has extended its wait for a silent leader, because leaders were replaced that still ran.
-    let raised_ms = counter(status, names::RAISED_DETECTION_MS);
-    let refused = counter(status, names::REFUSED_LATELY);
+    let raised_ms = status.metrics.raised_detection_ms;
+    let refused = status.metrics.refused_lately;
     let advice =
         "Find the clients that open so many, or raise `limits.connections_max` and the limit of open files";
     if limit > 0 && clients >= limit {
@@ -540,22 +538,23 @@ struct LimitUsage {
 
 /// Near these limits, new producers will be refused soon. All nodes have the same numbers, so only the leader shows them.
 fn check_producers(status: &NodeStatus) -> Option<Finding> {
-    let value = |name| counter(status, name);
     // Unused and unneeded (expired) producers don't count, because they are deleted when a new name needs their place.
-    let active = value(names::PRODUCERS_ACTIVE).saturating_sub(value(names::PRODUCERS_UNUSED));
-    let names = value(names::PRODUCERS)
-        .saturating_sub(value(names::PRODUCERS_UNUSED) + value(names::PRODUCERS_UNNEEDED));
+    let active = status.metrics.producers_active.saturating_sub(status.metrics.producers_unused);
+    let names = status
+        .metrics
+        .producers
+        .saturating_sub(status.metrics.producers_unused + status.metrics.producers_unneeded);
     let limits = [
         LimitUsage {
             what: "active producers",
             count: active,
-            limit: value(names::PRODUCERS_MAX),
+            limit: status.metrics.producers_max,
             setting: "producers.max",
         },
         LimitUsage {
             what: "producer names",
             count: names,
-            limit: value(names::PRODUCERS_NAMES_MAX),
+            limit: status.metrics.producers_names_max,
             setting: "producers.names_max",
         },
     ];
@@ -568,7 +567,7 @@ fn check_producers(status: &NodeStatus) -> Option<Finding> {
 
 /// At the limit, events with new ids are refused.
 fn check_ids(status: &NodeStatus) -> Option<Finding> {
-    let percent = counter(status, names::IDS_USED_PERCENT);
+    let percent = status.metrics.ids_used_percent;
     (status.role == NodeRole::Leader && is_almost_reached(percent, 100)).then(|| {
         let advice = "`tercet ids` shows where. Give busy topics a shorter time, or give them more space";
         finding(format!("the ids of events use {percent} % of their space"), advice, "ids-are-full.md")
@@ -578,17 +577,16 @@ fn check_ids(status: &NodeStatus) -> Option<Finding> {
 /// Reports consumers that don't continue without help. Lag alone is no problem, because nightly jobs, for example, are always behind. Only
 /// the leader has these counters.
 fn check_consumers(status: &NodeStatus) -> Vec<Finding> {
-    let value = |name| counter(status, name);
     let mut found = Vec::new();
-    let failing = value(names::CONSUMERS_FAILING);
+    let failing = status.metrics.consumers_failing;
     if failing > 0 {
-        let attempts = value(names::CONSUMER_ATTEMPTS);
+        let attempts = status.metrics.consumer_attempts;
         let note =
             format!("consumers that fail at an event again and again: {failing} (up to {attempts} attempts)");
         let advice = "`tercet consumer list` shows their attempts, and the output of their programs says why";
         found.push(finding(note, advice, "dead-letters.md"));
     }
-    let stopped = value(names::CONSUMERS_DELETED_UNREAD);
+    let stopped = status.metrics.consumers_deleted_unread;
     if stopped > 0 {
         let note = format!("consumers whose unread events were deleted: {stopped}");
         let advice = "The events can be of any topic. If a consumer wanted one, it gets no more until `tercet consumer reset`. `tercet \
@@ -600,11 +598,11 @@ fn check_consumers(status: &NodeStatus) -> Vec<Finding> {
 
 /// The clock of this node and of each peer that it is connected to, compared with the median clock.
 fn clock_offsets(status: &NodeStatus) -> Vec<ClockOffset> {
-    let connected = peer_counters(status, names::PEER_CLOCK_OFFSET_US)
-        .filter(|(peer, _)| peer_counter(status, names::PEER_IS_CONNECTED, *peer) > 0);
-    // Counters are sent as `u64`, so the cast restores the sign of the offset.
-    let mut offsets: Vec<ClockOffset> =
-        connected.map(|(node_id, offset)| ClockOffset { node_id, offset_us: offset as i64 }).collect();
+    let connected = status.peer_metrics.iter().filter(|(_, peer)| peer.is_connected);
+    let mut offsets = Vec::from_iter(
+        connected
+            .filter_map(|(&node_id, peer)| Some(ClockOffset { node_id, offset_us: peer.clock_offset_us? })),
+    );
     offsets.push(ClockOffset { node_id: status.node_id, offset_us: 0 });
     offsets.sort_unstable_by_key(|clock| clock.offset_us);
     // Two clocks have no median. This node's clock is then the reference, so the problem is shown at its peer.

@@ -14,7 +14,7 @@ pub fn status(node_id: u16, role: NodeRole, counters: &[(&str, i64)]) -> NodeSta
         match_stable: 5,
         state: "replicate",
     };
-    NodeStatus {
+    let mut status = NodeStatus {
         cluster_id: ClusterId(1),
         formatted_id: ClusterId(1),
         node_id,
@@ -34,8 +34,13 @@ pub fn status(node_id: u16, role: NodeRole, counters: &[(&str, i64)]) -> NodeSta
         uptime: Duration::from_secs(9),
         version: String::new(),
         peers: (1..=3).filter(|peer| *peer != node_id).map(peer).collect(),
-        counters: counters.iter().map(|(name, value)| ((*name).to_owned(), *value as u64)).collect(),
-    }
+        counters: Vec::new(),
+        metrics: Box::default(),
+        peer_metrics: std::collections::BTreeMap::new(),
+        texts: Vec::new(),
+    };
+    counters.iter().for_each(|(name, value)| status.add_counter(name, value.cast_unsigned()));
+    status
 }
 
 fn rows(nodes: Vec<NodeStatus>) -> Vec<Row> {

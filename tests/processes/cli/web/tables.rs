@@ -353,7 +353,7 @@ fn page_shows_rows_as_text() {
     browser.wait_for_text(&[
         &format!("Table {MARKUP}"),
         "a/%41 \\x00",
-        "no text: ff fe",
+        "\\xff\\xfe",
         "<script>alert(1)",
         "3 rows",
     ]);

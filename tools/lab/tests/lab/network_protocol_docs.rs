@@ -80,7 +80,7 @@ fn convert_and_back(frame: Frame<'_>) -> Vec<u8> {
             let message = Protocol::Previous.decode_request(frame).expect("a client's frame");
             Protocol::Previous.encode_request(&message, GROUP, &mut out);
         }
-        kind::PRODUCER_OPENED | kind::CONSUMER_OPENED => {
+        kind::PRODUCER_OPENED | kind::CONSUMER_OPENED | kind::STATUS_REPLY => {
             let message = Protocol::Previous.decode_reply(frame).expect("a node's frame");
             Protocol::Previous.encode_reply(&message, GROUP, &mut out);
         }

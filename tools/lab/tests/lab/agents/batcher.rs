@@ -491,7 +491,7 @@ fn status_is_answered_while_events_wait() {
     let status = request(&ClientMessage::StatusQuery { request_id: 7 });
     assert!(bench.dispatcher.control_to_batcher.push(status).is_ok());
     bench.turn();
-    assert!(matches!(bench.answers()[..], [ServerMessage::Status(_)]));
+    assert!(matches!(bench.answers()[..], [ServerMessage::Status { .. }]));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use tercet::base::ids::{
 };
 use tercet::base::net::Invitation;
 use tercet::base::service::ServiceCondition;
+use tercet::base::status::{StatusText, TextKind};
 use tercet::entry::{
     CopiedList, Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, Passing, Place, SealContext,
     StatePart, Stored, TopicCounts, TopicRow, encode_event, encode_noop,
@@ -469,7 +470,7 @@ fn status() -> StatusReply<'static> {
             match_stable: LogIndex(41),
             state: PeerState::Replicate,
         }],
-        counters: vec![Counter { name: "entries_committed", value: 41 }],
+        counters: vec![Counter { name: "entries_committed".into(), value: 41 }],
     }
 }
 
@@ -519,7 +520,13 @@ fn server_samples(entry: &Entry) -> Vec<(&'static str, ServerMessage<'_>)> {
         ("", ServerMessage::HelloReply(ClientHelloReply::Accept(accept()))),
         (" (refused)", ServerMessage::HelloReply(refuse)),
         ("", ServerMessage::Pong { request_id: 5 }),
-        ("", ServerMessage::Status(Box::new(status()))),
+        (
+            "",
+            ServerMessage::Status {
+                status: Box::new(status()),
+                texts: Vec::from_iter(StatusText::new(TextKind::ServiceName, "book")),
+            },
+        ),
         ("", ServerMessage::Latency(Box::new(latency()))),
         ("", ServerMessage::TransferReply { request_id: 5, outcome: TransferOutcome::Done }),
         (" (not leader)", ServerMessage::TransferReply { request_id: 5, outcome: elsewhere }),
