@@ -65,6 +65,8 @@ mod modules {
     #[cfg(feature = "node")]
     pub mod config;
     pub mod entry;
+    #[cfg(feature = "cli")]
+    pub mod host;
     #[cfg(feature = "node")]
     pub mod http;
     #[cfg(feature = "cli")]

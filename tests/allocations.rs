@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tercet::cli::local::echo::Echo;
+use tercet::host::echo::Echo;
 use tercet::{Cluster, Event, Node, NodeBuilder, Publisher, Settings, StartAt, Subscriber};
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 fn start_nodes(dir: &std::path::Path, extend: fn(NodeBuilder) -> NodeBuilder) -> (Vec<Node>, Cluster) {
-    let addresses = tercet::cli::local::ports::free_addresses(6).expect("free ports");
+    let addresses = tercet::host::ports::free_addresses(6).expect("free ports");
     let pairs: Vec<_> = addresses.chunks(2).zip(1..).collect();
     let list: String = pairs
         .iter()

@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::archive::{check_origins, fill_archive, find_damage, open_archive};
-use super::copy::read_options;
 use super::disk::BackupDisk;
+use super::new_log::read_options;
 use crate::archive::{Archive, ArchiveError, KeepFilter, RunWriter, visit_entry};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};

@@ -8,7 +8,7 @@
 
 use std::path::Path;
 
-use super::copy::read_options;
+use super::new_log::read_options;
 use crate::base::ids::LogIndex;
 use crate::entry::{EntryView, HISTORY_SINCE};
 use crate::log::{self, Checkpoint, Disk, LogError};

@@ -8,7 +8,6 @@
 
 mod archive;
 mod claim;
-mod copy;
 mod create;
 mod directory;
 mod disk;
@@ -21,6 +20,7 @@ mod lineage;
 mod log_builder;
 mod manifest;
 mod names;
+mod new_log;
 mod old;
 mod options;
 mod owner;
@@ -41,7 +41,6 @@ pub use self::archive::{
     ArchiveNeeds, check_origins, fill_archive, find_damage, gaps_before, open_archive, visit_archive,
     write_backup_rules,
 };
-pub use self::copy::{LogCopy, read_options};
 pub use self::create::{Backup, Progress, Source, back_up, read_checkpoint};
 pub use self::directory::DirectoryStore;
 pub use self::disk::BackupDisk;
@@ -50,6 +49,7 @@ pub use self::import::import_archive;
 pub use self::input::Input;
 pub use self::lineage::Lineage;
 pub use self::manifest::{LAYOUTS, MANIFEST_NAME, Manifest};
+pub use self::new_log::{NewLog, read_options};
 pub use self::options::RestoreOptions;
 pub use self::plan::{RestorePlan, plan_restore};
 pub use self::point::{NoPoint, Point, PointSearch, Until};

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::copy::read_options;
 use super::disk::BackupDisk;
 use super::error::BackupError;
 use super::manifest::{Contents, LogPart, Manifest, OBJECT_BYTES, Object, extend_checksum};
 use super::names::log_of;
+use super::new_log::read_options;
 use super::store::{Listing, Store, StoreError, request_each};
 use super::tree::Tree;
 use crate::archive::{ARCHIVE_NAME, Origins};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::archive::{ArchiveNeeds, check_origins};
-use super::copy::read_options;
+use super::new_log::read_options;
 use super::options::RestoreOptions;
 use super::point::{Found, Point, PointSearch, Until};
 use super::rules::{Input, RulesPlan};

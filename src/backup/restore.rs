@@ -6,11 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::archive::{fill_archive, open_archive};
-use super::copy::{LogCopy, read_options, remove_copy};
 use super::directory::check_unowned;
 use super::disk::BackupDisk;
 use super::error::BackupError;
 use super::names::log_of;
+use super::new_log::{NewLog, read_options, remove_copy};
 use super::owner::{copy_owner, list_missing_parents};
 use super::plan::RestorePlan;
 use crate::base::ids::{Incarnation, NodeId, Term};
@@ -153,15 +153,15 @@ fn copy_entries<D: Disk + Clone>(
     plan: &mut RestorePlan<impl Disk>,
     node: &NewNode<'_, D>,
     identity: Identity,
-) -> Result<LogCopy<D>, NodeFailure> {
-    let mut copy = None::<LogCopy<D>>;
+) -> Result<NewLog<D>, NodeFailure> {
+    let mut copy = None::<NewLog<D>>;
     let mut add = |view: &EntryView<'_>| {
         let entry = Entry::decode(view.bytes()).map_err(|error| NodeFailure::Damaged(error.to_string()))?;
         let copy = match &mut copy {
             Some(copy) => copy,
             None => {
                 let checkpoint = plan.checkpoint.take();
-                copy.insert(LogCopy::create(
+                copy.insert(NewLog::create(
                     node.disk.clone(),
                     node.dir,
                     identity,
@@ -213,8 +213,8 @@ fn copy_archive<D: Disk + Clone>(
 mod tests {
     use std::path::Path;
 
-    use super::{BackupDisk, BackupError, LogCopy, Restored, read_options, restore};
-    use crate::backup::copy::remove_copy;
+    use super::{BackupDisk, BackupError, NewLog, Restored, read_options, restore};
+    use crate::backup::new_log::remove_copy;
     use crate::backup::options::RestoreOptions;
     use crate::backup::plan::plan_restore;
     use crate::base::ids::{Incarnation, NodeId, Term};
@@ -226,7 +226,7 @@ mod tests {
     use crate::node::NO_NODE;
 
     /// Settings with `dir/new` as data directory, and a backup of release 0.5 with two entries that only lacks its end.
-    fn unfinished_backup(dir: &Path, name: &str) -> (Settings, LogCopy) {
+    fn unfinished_backup(dir: &Path, name: &str) -> (Settings, NewLog) {
         let at = "127.0.0.1:9001".parse::<crate::base::address::Address>().unwrap();
         let own = NodeAddresses { id: NodeId(1), client: at.clone(), peer: at };
         let settings = Settings::with_defaults("test", own.id, dir.join("new"), &[own]);
@@ -245,7 +245,7 @@ mod tests {
         let identity =
             Identity { cluster_id: settings.cluster_id(), node_id: NO_NODE, incarnation: Incarnation(1) };
         let mut copy =
-            LogCopy::create(RealDisk, &dir.join(name), identity, read_options(), &first, None).unwrap();
+            NewLog::create(RealDisk, &dir.join(name), identity, read_options(), &first, None).unwrap();
         copy.append(first).unwrap();
         copy.append(second).unwrap();
         copy.flush().unwrap();

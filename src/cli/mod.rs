@@ -7,7 +7,7 @@ mod args;
 mod bench;
 mod commands;
 mod events;
-pub mod local;
+mod local;
 mod terminal;
 
 use std::ffi::{OsStr, OsString};

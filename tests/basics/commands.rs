@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::Stdio;
-use tercet::cli::local::node_process::kill_with_parent;
+use tercet::host::node_process::kill_with_parent;
 
 use crate::cluster::{
     TERCET, TestCluster, TestNode, read_ack_log, run, run_with, spawn, tercet, unused_address, wait_for,

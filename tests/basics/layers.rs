@@ -49,6 +49,7 @@ const RULES: &[(&str, &[&str])] = &[
     ),
     ("ops", &["base", "entry", "stream", "metrics", "archive", "client"]),
     ("web", &["base", "entry", "metrics", "http", "client", "ops"]),
+    ("host", &["base", "entry", "metrics", "config", "node"]),
     ("s3", &["base", "log", "backup"]),
     ("service", &["base", "entry", "protocol::client", "agent", "client", "node"]),
     (
@@ -71,7 +72,7 @@ const RULES: &[(&str, &[&str])] = &[
         "cli",
         &[
             "base", "entry", "metrics", "http", "kafka", "log", "archive", "client", "config", "node",
-            "backup", "ops", "web", "s3",
+            "backup", "ops", "web", "s3", "host",
         ],
     ),
 ];
@@ -91,7 +92,7 @@ fn violations(source: &Source) -> Vec<String> {
     let module = module_of(&source.path);
     let rules = RULES.iter().filter(|(name, _)| is_within(&module, name));
     let Some((own, allowed)) = rules.max_by_key(|(name, _)| name.len()) else { return Vec::new() };
-    let is_above_the_library = ["cli", "ops", "web"].contains(own);
+    let is_above_the_library = ["cli", "ops", "web", "host"].contains(own);
     let mut found = Vec::new();
     for (number, line) in source.text.lines().enumerate() {
         if line.trim_start().starts_with("//") {

@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::NodeId;
-use tercet::cli::local::node_process::{NodeProcess, node_command};
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
+use tercet::host::node_process::{NodeProcess, node_command};
 
 #[allow(unused_imports)]
 pub use self::http::{http_get, http_request};
@@ -416,7 +416,7 @@ pub struct TestCluster {
 }
 
 fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    tercet::cli::local::ports::free_addresses(count).expect("free ports")
+    tercet::host::ports::free_addresses(count).expect("free ports")
 }
 
 /// A loopback address that refuses connections.

@@ -259,7 +259,7 @@ impl<C: Clock> Batcher<C> {
                 self.disk_watch.note_progress(self.cx.now_ns);
                 self.members.hard_state_flushed(write_id, &mut self.cx);
             }
-            LogEvent::SegmentStarted(mark) => self.retention.add_segment(mark),
+            LogEvent::SegmentStarted(start) => self.retention.add_segment(start),
             LogEvent::CheckpointWritten | LogEvent::CheckpointRefused => {
                 self.retention.checkpoints.allow_next()
             }

@@ -4,12 +4,12 @@
 //! the batcher is notified only when both streams have closed and the peer's machine has refused a new dial.
 //!
 //! This file changes the dials, opens sockets, and begins their handshakes. It also updates the shared cache of the peers' IP addresses,
-//! which the supervisor writes to the disk. `copies.rs` explains the fields that detect a copy of a peer.
+//! which the supervisor writes to the disk. `clones.rs` explains the fields that detect a copy of a peer.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use super::copies::{OpenStream, Process, Replacements, Rivals, SecondSource, Source};
+use super::clones::{OpenStream, Process, Replacements, Rivals, SecondSource, Source};
 use super::handshake::Handshake;
 use super::stage::Stage;
 use super::{Conductor, ConductorSettings, RecentWarnings};

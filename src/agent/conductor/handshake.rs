@@ -5,7 +5,7 @@
 //! peer sends to `learn_addresses`, which can add peers. Only the batcher decides about a new incarnation or start.
 //!
 //! A *start* identifies a run of a node. A *pin* is the incarnation and the latest start that this node has stored for a peer. A
-//! *rival* is a second process with the same incarnation: a restart, or a copy of the data directory (see `copies.rs`).
+//! *rival* is a second process with the same incarnation: a restart, or a copy of the data directory (see `clones.rs`).
 
 use std::io::{Error, ErrorKind};
 
@@ -13,7 +13,7 @@ use super::checks::{
     Accepted, Refusal, check_client, check_incarnation, check_peer, check_permission, describe_gap,
     known_peer, may_lead, rollback_refusal,
 };
-use super::copies::{OpenStream, Process, Rivalry, SecondSource, are_rivals};
+use super::clones::{OpenStream, Process, Rivalry, SecondSource, are_rivals};
 use super::stage::Stage;
 use super::{Conductor, ConductorSettings, FIRST_HANDSHAKE, Port};
 use crate::agent::connections::connection::{Connection, InboxSize};

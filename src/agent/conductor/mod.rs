@@ -17,7 +17,7 @@
 //! marks the node as ready, and updates the peers' known IP addresses, which the supervisor writes to the disk.
 
 mod checks;
-mod copies;
+mod clones;
 mod dial;
 mod handshake;
 mod invite;

@@ -4,12 +4,12 @@
 //! from peers. This file updates the conductor's dials and the addresses for clients, and starts the agents of a new peer.
 //!
 //! It also closes the streams of removed members and removed CAs, and builds the offer and the reply of a handshake. A *copy* is a second
-//! process with a clone of a node's data directory (`copies.rs`).
+//! process with a clone of a node's data directory (`clones.rs`).
 
 use std::collections::BTreeMap;
 use std::io;
 
-use super::copies::{Process, to_tag};
+use super::clones::{Process, to_tag};
 use super::dial::Dial;
 use super::{Conductor, ConductorSettings};
 use crate::agent::connections::greeter::ClientAddress;

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use super::mix::Mix;
 use crate::cli::args::connect::TlsOptions;
 use crate::cli::args::{parse_duration, parse_rate, parse_size};
-use crate::cli::local::cores::{CoreList, parse_cores};
+use crate::host::cores::{CoreList, parse_cores};
 
 /// How fast `bench` publishes.
 #[derive(Clone, Copy, PartialEq, Debug)]

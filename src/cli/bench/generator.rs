@@ -15,8 +15,8 @@ use super::sender::Sender;
 use super::timeline::Timeline;
 use crate::Error;
 use crate::base::pace::{Pace, SendTimes};
-use crate::cli::local::ack_gaps::AckGaps;
 use crate::cli::terminal::interrupt::Interrupt;
+use crate::host::ack_gaps::AckGaps;
 use crate::metrics::LatencyRecorder;
 
 /// Events to send before the next poll for acknowledgements.

@@ -22,11 +22,11 @@ use super::target::{KilledLeader, NO_PROGRESS_TIMEOUT, Node, Target, check_trans
 use crate::Cluster;
 use crate::base::checksum::fold64;
 use crate::base::pace::Pace;
-use crate::cli::local::echo::Echo;
-use crate::cli::local::processes::{self, Interrupts, MachineTicks, Usage};
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
+use crate::host::echo::Echo;
+use crate::host::processes::{self, Interrupts, MachineTicks, Usage};
 use crate::ops::health::ANSWER_TIMEOUT;
 use crate::ops::health::stages::Stages;
 

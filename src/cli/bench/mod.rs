@@ -35,10 +35,10 @@ use self::target::Target;
 use crate::base::files::{create_dir_durably, write_durably};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::cli::args::node::check_new_dir;
-use crate::cli::local::machine::Environment;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
+use crate::host::machine::Environment;
 use crate::ops::forms::show;
 
 pub fn run(options: &BenchOptions) -> Outcome {

@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use super::run::{QUANTILES, Run};
 use super::setup::{Setup, describe_options};
 use super::target::Target;
-use crate::cli::local::machine::{self, Environment, Limits};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output;
+use crate::host::machine::{self, Environment, Limits};
 use crate::ops::forms::show;
 
 /// How this program was built. `tools/packages/build-pgo` sets the variable.

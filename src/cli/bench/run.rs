@@ -13,7 +13,7 @@ use super::args::BenchOptions;
 use super::delivery::Delivery;
 use super::generator::Measured;
 use super::timeline::Timeline;
-use crate::cli::local::processes::Usage;
+use crate::host::processes::Usage;
 use crate::metrics::{LatencyRecorder, LatencySummary};
 use crate::ops::forms::show;
 use crate::ops::health::slowest;

@@ -10,9 +10,9 @@ use super::mix::Mix;
 use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
 use crate::base::text::shown;
 use crate::cli::local::cluster::{NodeCores, read_thread_settings};
-use crate::cli::local::cores::{Division, join_cores};
 use crate::cli::terminal::exit::Failure;
 use crate::config::Sources;
+use crate::host::cores::{Division, join_cores};
 
 pub const NODES_DEFAULT: u16 = 3;
 

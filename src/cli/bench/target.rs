@@ -15,12 +15,12 @@ use super::setup::OwnCluster;
 use crate::base::text::shown;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::local::cluster::NodeProcesses;
-use crate::cli::local::echo::Echo;
-use crate::cli::local::processes::{self, Usage};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output;
 use crate::client::ArchiveChange;
 use crate::entry::FOREVER_NS;
+use crate::host::echo::Echo;
+use crate::host::processes::{self, Usage};
 use crate::{Cluster, Event, NodeStatus};
 
 /// The timeout of the clients. It also limits the wait for the last acknowledgements, and for a restarted node.

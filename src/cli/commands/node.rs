@@ -9,11 +9,11 @@ use clap::Args;
 
 use crate::Node;
 use crate::cli::args::node::{NodeOptions, explain_bad_dir_name, settings};
-use crate::cli::local::echo::Echo;
 use crate::cli::terminal::exit::Outcome;
 use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
 use crate::cli::terminal::log_lines;
 use crate::cli::terminal::output::print_stderr;
+use crate::host::echo::Echo;
 use crate::log::Disk;
 
 #[derive(Args)]

@@ -14,9 +14,6 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::cores::{confine, join_cores};
-use super::node_process::{NodeProcess, POLL_INTERVAL, append_to, node_command};
-use super::ports::free_addresses;
 use crate::Cluster;
 use crate::base::ids::NodeId;
 use crate::base::settings::ThreadSettings;
@@ -24,6 +21,9 @@ use crate::base::text::shown;
 use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::cli::terminal::output::print_stderr;
 use crate::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_PREFIX};
+use crate::host::cores::{confine, join_cores};
+use crate::host::node_process::{NodeProcess, POLL_INTERVAL, append_to, node_command};
+use crate::host::ports::free_addresses;
 
 #[derive(Clone, Copy)]
 pub struct NodePorts {

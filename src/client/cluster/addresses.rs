@@ -3,7 +3,7 @@
 //! All clients of a [`Cluster`](crate::Cluster) share this. So a program that opens clients again and again needs the addresses of
 //! its list only for the first one.
 //!
-//! It also remembers which node processes the clients have seen. `links/copies.rs` uses them to tell the cluster from a copy of its
+//! It also remembers which node processes the clients have seen. `links/own_cluster.rs` uses them to tell the cluster from a copy of its
 //! data.
 //!
 //! The `note_…` methods take `&self`, but change this shared state under a lock. Nothing is sent or written to a disk.

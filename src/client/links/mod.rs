@@ -16,7 +16,6 @@
 //! the program's [`Check`], which can interrupt the call, for example after Ctrl-C.
 
 mod balancer;
-mod copies;
 mod direct;
 mod explain;
 mod handshake;
@@ -25,6 +24,7 @@ mod leader;
 pub(super) mod leadership;
 mod link;
 mod members;
+mod own_cluster;
 mod publish;
 mod receive;
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! A list has one *row* for each topic, with the number of its events and their first and last offset. A *place* is the boundary between
 //! two entries. This module writes and deletes files only in the directory `topics`.
 
-mod copy;
+mod transfer;
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -189,7 +189,7 @@ pub struct TopicLists<D> {
     counted: Vec<CountedPart>,
     /// The end of the next list to copy from another node.
     wanted: Option<Place>,
-    /// The counts that other nodes have asked for (`copy.rs`). The latest request comes first.
+    /// The counts that other nodes have asked for (`transfer.rs`). The latest request comes first.
     requested: Vec<RequestedPart>,
     /// The segments or lists have changed, and no step has found since then that all work is done.
     has_work: bool,

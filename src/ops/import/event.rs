@@ -11,8 +11,8 @@ use data_encoding::BASE64;
 use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::copies;
 use super::field::{find_field, to_text};
+use super::republished;
 use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
 use crate::base::text::shown;
 use crate::client::{Cluster, Due, DueTime, Event, Timing};
@@ -215,7 +215,7 @@ impl<'a> InputEvent<'a> {
         // Only the user of this import can force a write.
         attributes.retain(|(name, _)| name != CORRECTION_ATTRIBUTE);
         // A letter has the id of its event, which is unique only in the event's topic.
-        if copies::is_dead_letter(&topic, &attributes) {
+        if republished::is_dead_letter(&topic, &attributes) {
             attributes.retain(|(name, _)| name != ID_ATTRIBUTE);
         }
         let row = RowChange::find(&topic, attributes.iter().map(|(name, value)| (&**name, &**value)), &body);
@@ -231,7 +231,7 @@ impl<'a> InputEvent<'a> {
         }
         Ok(Self {
             copied_expiry,
-            copy_warnings: copies::list_warnings(&topic, &attributes),
+            copy_warnings: republished::list_warnings(&topic, &attributes),
             topic,
             body: Cow::Owned(body),
             attributes,

@@ -2,11 +2,11 @@
 //!
 //! `input` splits the lines, `event` parses them, `engine` sends them, and `tally` counts the results.
 
-pub mod copies;
 pub mod engine;
 pub mod event;
 mod field;
 pub mod imported_times;
 pub mod input;
 pub mod lines;
+pub mod republished;
 pub mod tally;

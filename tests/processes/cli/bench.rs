@@ -7,8 +7,8 @@ use crate::needs::{Skip, skip};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tercet::base::settings::{IdleStrategy, Settings};
-use tercet::cli::local::cores::{join_cores, parse_cores};
-use tercet::cli::local::processes::{listener, own_cores};
+use tercet::host::cores::{join_cores, parse_cores};
+use tercet::host::processes::{listener, own_cores};
 
 fn bench(arguments: &[&str], dir: &std::path::Path) -> Value {
     let output = dir.to_str().expect("a UTF-8 path");

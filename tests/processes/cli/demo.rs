@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tercet::cli::local::node_process::kill_with_parent;
-use tercet::cli::local::ports::free_addresses;
+use tercet::host::node_process::kill_with_parent;
+use tercet::host::ports::free_addresses;
 
 use crate::cluster::{run, tercet};
 

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use tercet::cli::local::node_process::kill_with_parent;
+use tercet::host::node_process::kill_with_parent;
 use tercet::{Node, Settings};
 
 use super::demo::free_base_port;

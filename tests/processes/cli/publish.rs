@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::process::Stdio;
-use tercet::cli::local::node_process::kill_with_parent;
+use tercet::host::node_process::kill_with_parent;
 
 use crate::cluster::{TERCET, TestCluster, run, run_with, spawn, wait_for};
 use rustix::process::{Pid, Signal, kill_process};

@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 
 use rustix::process::Signal;
 use serde_json::json;
-use tercet::backup::LogCopy;
+use tercet::backup::NewLog;
 use tercet::base::limits::SEGMENT_BYTES_MIN;
 use tercet::entry::Entry;
 use tercet::log::layout::HARD_STATE_NAME;
@@ -254,7 +254,7 @@ fn export_of_an_empty_log_names_the_deleted_events() {
         entries.iter().find(|entry| entry.header().base_offset.0 == 2).expect("an entry after the event");
     let empty = cluster.path("empty");
     let identity = Identity::read(&RealDisk, old).unwrap();
-    LogCopy::create(RealDisk, &empty, identity, tercet::backup::read_options(), first, Some(checkpoint))
+    NewLog::create(RealDisk, &empty, identity, tercet::backup::read_options(), first, Some(checkpoint))
         .unwrap()
         .finish()
         .unwrap();

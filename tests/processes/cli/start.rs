@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use tercet::cli::local::node_process::kill_with_parent;
+use tercet::host::node_process::kill_with_parent;
 
 use crate::cluster::{LIMIT, TERCET, TestCluster, run, run_with, tercet, wait_for};
 use crate::needs::{Skip, require, skip};

@@ -9,7 +9,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
-use tercet::cli::local::processes::usage;
+use tercet::host::processes::usage;
 
 use crate::harness::cluster::{Cluster, Plan, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};

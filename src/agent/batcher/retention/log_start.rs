@@ -1,13 +1,13 @@
 //! Retention: where the log starts, and when the leader trims it.
 //!
-//! The leader may trim the log where a segment begins: before such a mark only whole segments are removed. It waits for
+//! The leader may trim the log where a segment begins: before such a boundary only whole segments are removed. It waits for
 //! members and consumers that are behind, until that exceeds the slack of size or of age. A trim is an entry of the log, so all nodes start
 //! their logs at the same place.
 //!
 //! The log writer also starts a segment when the first event in the last one is too old. This takes an entry, because all
 //! nodes do it by the log's time. So in a quiet log the leader appends no-ops until all events are deleted.
 //!
-//! A *mark* is the start of a segment. The *slack* is how much more than its limits the log may keep for readers that are behind. Without
+//! A *boundary* is the start of a segment. The *slack* is how much more than its limits the log may keep for readers that are behind. Without
 //! that bound, one stopped consumer would fill all disks.
 //!
 //! The batcher appends the trims and no-ops. `apply_trim` moves the log's start in [`Retention`], in the Raft core, and for the other
@@ -56,9 +56,9 @@ impl fmt::Display for Excess {
     }
 }
 
-/// A mark before which the settings keep nothing.
-struct ExpiredMark {
-    /// The mark's position in [`Retention::marks`].
+/// A boundary before which the settings keep nothing.
+struct ExpiredBoundary {
+    /// The boundary's position in [`Retention::boundaries`].
     at: usize,
     reason: Excess,
 }
@@ -76,7 +76,7 @@ pub struct Retention {
     /// The first entry and offset that the applied trims have kept.
     log_start: LogStart,
     /// Where segments begin after the log's start, ascending.
-    marks: VecDeque<SegmentStart>,
+    boundaries: VecDeque<SegmentStart>,
     /// The largest settings among the voters. While those of a voter are missing, this is the default, which keeps everything.
     in_force: RetentionSettings,
     /// The age at which the log writer ends a segment.
@@ -92,10 +92,10 @@ pub struct Retention {
 }
 
 impl Retention {
-    fn new(log_start: LogStart, marks: Vec<SegmentStart>) -> Self {
+    fn new(log_start: LogStart, boundaries: Vec<SegmentStart>) -> Self {
         let mut retention = Self {
             log_start,
-            marks: marks.into(),
+            boundaries: boundaries.into(),
             in_force: RetentionSettings::default(),
             segment_age_ns: None,
             has_archive: false,
@@ -104,14 +104,14 @@ impl Retention {
             next_check_ns: 0,
             checkpoints: CheckpointSchedule::default(),
         };
-        retention.drop_old_marks();
+        retention.drop_old_boundaries();
         retention
     }
 
     /// Continues after a start. A node keeps two checkpoints, and `needs_checkpoint` requests one, because the last process may have ended
     /// before both had its last trim.
-    pub fn recover(log_start: LogStart, marks: Vec<SegmentStart>, needs_checkpoint: bool) -> Self {
-        let mut retention = Self::new(log_start, marks);
+    pub fn recover(log_start: LogStart, boundaries: Vec<SegmentStart>, needs_checkpoint: bool) -> Self {
+        let mut retention = Self::new(log_start, boundaries);
         if needs_checkpoint {
             retention.checkpoints.request();
         }
@@ -130,16 +130,21 @@ impl Retention {
         self.log_start
     }
 
-    fn drop_old_marks(&mut self) {
-        while self.marks.pop_front_if(|mark| mark.log_start.index <= self.log_start.index).is_some() {}
+    fn drop_old_boundaries(&mut self) {
+        while self
+            .boundaries
+            .pop_front_if(|boundary| boundary.log_start.index <= self.log_start.index)
+            .is_some()
+        {}
     }
 
     /// Records a segment that the log writer has begun. Marks at or after its start are of truncated entries, and are dropped.
-    pub fn add_segment(&mut self, mark: SegmentStart) {
-        while self.marks.pop_back_if(|last| last.log_start.index >= mark.log_start.index).is_some() {}
-        self.marks.push_back(mark);
-        // The mark may be of a log that a checkpoint has replaced.
-        self.drop_old_marks();
+    pub fn add_segment(&mut self, boundary: SegmentStart) {
+        while self.boundaries.pop_back_if(|last| last.log_start.index >= boundary.log_start.index).is_some() {
+        }
+        self.boundaries.push_back(boundary);
+        // The boundary may be of a log that a checkpoint has replaced.
+        self.drop_old_boundaries();
         self.checkpoints.note_segment();
         self.next_check_ns = 0;
     }
@@ -162,46 +167,46 @@ impl Retention {
             return false;
         }
         self.log_start = log_start;
-        self.drop_old_marks();
+        self.drop_old_boundaries();
         self.checkpoints.note_trim();
         true
     }
 
-    /// The last mark before which the settings keep nothing.
-    fn last_unneeded(&self, log_time_ns: u64) -> Option<ExpiredMark> {
+    /// The last boundary before which the settings keep nothing.
+    fn last_unneeded(&self, log_time_ns: u64) -> Option<ExpiredBoundary> {
         let mut bytes_behind = 0;
-        for (at, mark) in self.marks.iter().enumerate().rev() {
+        for (at, boundary) in self.boundaries.iter().enumerate().rev() {
             // The segment that is being filled is not counted, so a little more is kept.
             if let Some(keep) = self.in_force.bytes.filter(|keep| bytes_behind >= *keep) {
-                return Some(ExpiredMark { at, reason: Excess::Bytes(keep) });
+                return Some(ExpiredBoundary { at, reason: Excess::Bytes(keep) });
             }
-            let age_ns = log_time_ns.saturating_sub(mark.log_time_ns);
+            let age_ns = log_time_ns.saturating_sub(boundary.log_time_ns);
             if let Some(keep_ns) = self.in_force.age_ns.filter(|keep_ns| age_ns > *keep_ns) {
-                return Some(ExpiredMark { at, reason: Excess::Age(keep_ns) });
+                return Some(ExpiredBoundary { at, reason: Excess::Age(keep_ns) });
             }
-            bytes_behind += mark.bytes_before;
+            bytes_behind += boundary.bytes_before;
         }
         None
     }
 
     /// Where the log may start when members and consumers still need `needed` and what follows.
     fn trim_to(&self, log_time_ns: u64, needed: LogStart) -> Option<(LogStart, Excess)> {
-        let ExpiredMark { mut at, reason } = self.last_unneeded(log_time_ns)?;
+        let ExpiredBoundary { mut at, reason } = self.last_unneeded(log_time_ns)?;
         let mut held_bytes = 0;
         let is_needed = |start: LogStart| start.index > needed.index || start.offset > needed.offset;
-        while is_needed(self.marks[at].log_start) {
-            held_bytes += self.marks[at].bytes_before;
+        while is_needed(self.boundaries[at].log_start) {
+            held_bytes += self.boundaries[at].bytes_before;
             // A quiet log may never reach the slack.
-            let age_ns = log_time_ns.saturating_sub(self.marks[at].log_time_ns);
+            let age_ns = log_time_ns.saturating_sub(self.boundaries[at].log_time_ns);
             let is_overdue = self.in_force.overdue_age_ns().is_some_and(|overdue_ns| age_ns > overdue_ns);
             if is_overdue || held_bytes > self.in_force.slack_bytes {
                 // Members that are further behind get a checkpoint. Consumers report the gap.
                 break;
             }
-            // If even the first mark would delete needed entries, there is no trim.
+            // If even the first boundary would delete needed entries, there is no trim.
             at = at.checked_sub(1)?;
         }
-        Some((self.marks[at].log_start, reason))
+        Some((self.boundaries[at].log_start, reason))
     }
 
     /// The age at which the log writer ends a segment: normally the retention age. If events stay for more than four times that age, trims
@@ -209,8 +214,9 @@ impl Retention {
     /// limit only grows, to half the age of the oldest events.
     fn segment_age_limit_ns(&self, log_time_ns: u64) -> Option<u64> {
         let keep_ns = self.in_force.age_ns?;
-        let oldest = self.marks.iter().find(|mark| mark.log_start.offset > self.log_start.offset);
-        let oldest_ns = oldest.map_or(0, |mark| log_time_ns.saturating_sub(mark.log_time_ns));
+        let oldest =
+            self.boundaries.iter().find(|boundary| boundary.log_start.offset > self.log_start.offset);
+        let oldest_ns = oldest.map_or(0, |boundary| log_time_ns.saturating_sub(boundary.log_time_ns));
         if oldest_ns / 4 <= keep_ns {
             return Some(keep_ns);
         }
@@ -227,8 +233,9 @@ impl Retention {
 
     /// The events that the log has, and that the settings don't keep.
     pub fn expired_span(&self, log_time_ns: u64) -> Span {
-        let start =
-            self.last_unneeded(log_time_ns).map_or(self.log_start, |mark| self.marks[mark.at].log_start);
+        let start = self
+            .last_unneeded(log_time_ns)
+            .map_or(self.log_start, |boundary| self.boundaries[boundary.at].log_start);
         Span::new(self.log_start.offset, start.offset)
     }
 
@@ -236,7 +243,7 @@ impl Retention {
     fn needs_time(&self, next_offset: Offset, log_time_ns: u64) -> bool {
         let Some(overdue_ns) = self.in_force.overdue_age_ns() else { return false };
         next_offset > self.log_start.offset
-            && self.marks.back().is_none_or(|newest| {
+            && self.boundaries.back().is_none_or(|newest| {
                 let is_closed = next_offset == newest.log_start.offset;
                 // The last events need an entry to end their segment. After that, slow members can delay the trim until it is overdue.
                 !is_closed || log_time_ns.saturating_sub(newest.log_time_ns) <= overdue_ns
@@ -298,7 +305,7 @@ impl Retention {
         now_ns: u64,
     ) -> Option<(LogStart, Excess)> {
         let (start, reason) = self.trim_to(log.log_time_ns(now_ns), needed)?;
-        let start = self.last_mark_before(start, kept)?;
+        let start = self.last_boundary_before(start, kept)?;
         assert!(start.index <= kept.index, "a trim keeps the entries that snapshots need");
         assert!(start.offset <= kept.offset, "a trim keeps the events that wait for the archive");
 
@@ -307,20 +314,21 @@ impl Retention {
         (deletes_entries && is_applied).then_some((start, reason))
     }
 
-    fn last_mark_before(&self, wanted: LogStart, kept: LogStart) -> Option<LogStart> {
-        let mut starts = self.marks.iter().rev().map(|mark| mark.log_start);
+    fn last_boundary_before(&self, wanted: LogStart, kept: LogStart) -> Option<LogStart> {
+        let mut starts = self.boundaries.iter().rev().map(|boundary| boundary.log_start);
         starts.find(|start| start.index <= wanted.index.min(kept.index) && start.offset <= kept.offset)
     }
 
-    fn last_mark_upto(&self, index: LogIndex) -> Option<LogStart> {
-        self.marks.iter().rev().map(|mark| mark.log_start).find(|start| start.index <= index)
+    fn last_boundary_upto(&self, index: LogIndex) -> Option<LogStart> {
+        self.boundaries.iter().rev().map(|boundary| boundary.log_start).find(|start| start.index <= index)
     }
 
     /// Bytes of the complete segments that begin at this entry or later.
     pub fn bytes_from(&self, first: LogIndex) -> u64 {
-        let starts = std::iter::once(self.log_start).chain(self.marks.iter().map(|mark| mark.log_start));
+        let starts =
+            std::iter::once(self.log_start).chain(self.boundaries.iter().map(|boundary| boundary.log_start));
         starts
-            .zip(&self.marks)
+            .zip(&self.boundaries)
             .filter(|(start, _)| start.index >= first)
             .map(|(_, end)| end.bytes_before)
             .sum()
@@ -328,17 +336,20 @@ impl Retention {
 
     /// Bytes of the segments that stay only because the entry `kept` must.
     pub fn count_unneeded_bytes(&self, kept: LogIndex, log_time_ns: u64) -> u64 {
-        let count = self.last_unneeded(log_time_ns).map_or(0, |mark| mark.at + 1);
-        let unneeded = self.marks.iter().take(count);
+        let count = self.last_unneeded(log_time_ns).map_or(0, |boundary| boundary.at + 1);
+        let unneeded = self.boundaries.iter().take(count);
         unneeded.filter(|end| end.log_start.index > kept).map(|end| end.bytes_before).sum()
     }
 
     /// Whether events that are too old stay only because the entry `kept` must.
     pub fn keeps_old_events(&self, kept: LogIndex, log_time_ns: u64) -> bool {
         let Some(keep_ns) = self.in_force.age_ns else { return false };
-        let start = self.last_mark_upto(kept).unwrap_or(self.log_start);
-        let old = self.marks.iter().take_while(|mark| log_time_ns.saturating_sub(mark.log_time_ns) > keep_ns);
-        old.last().is_some_and(|mark| mark.log_start.offset > start.offset)
+        let start = self.last_boundary_upto(kept).unwrap_or(self.log_start);
+        let old = self
+            .boundaries
+            .iter()
+            .take_while(|boundary| log_time_ns.saturating_sub(boundary.log_time_ns) > keep_ns);
+        old.last().is_some_and(|boundary| boundary.log_start.offset > start.offset)
     }
 
     /// Whether all entries are applied, and the last one is so old that a no-op may follow.
@@ -389,12 +400,12 @@ impl Retention {
         now_ns: u64,
     ) -> LogStart {
         let log_time_ns = log.log_time_ns(now_ns);
-        let mark = match needed {
+        let boundary = match needed {
             Some(needed) => self.trim_to(log_time_ns, needed).map(|(start, _)| start),
-            None => self.last_unneeded(log_time_ns).map(|mark| self.marks[mark.at].log_start),
+            None => self.last_unneeded(log_time_ns).map(|boundary| self.boundaries[boundary.at].log_start),
         };
-        let mark = mark.and_then(|start| self.last_mark_before(start, kept));
-        let start = mark.filter(|start| start.index <= log.applied().index);
+        let boundary = boundary.and_then(|start| self.last_boundary_before(start, kept));
+        let start = boundary.filter(|start| start.index <= log.applied().index);
         start.map_or(self.log_start, |start| start.max(self.log_start))
     }
 }
@@ -407,15 +418,15 @@ mod tests {
     use crate::log::SegmentStart;
     use crate::protocol::peer::RetentionSettings;
 
-    /// Segments of 10 entries and 100 bytes, one every 5 ns: the marks are at 11, 21, ...
+    /// Segments of 10 entries and 100 bytes, one every 5 ns: the boundaries are at 11, 21, ...
     fn retention(segments: u64) -> Retention {
-        let mark = |at: u64| SegmentStart {
+        let boundary = |at: u64| SegmentStart {
             log_start: LogStart { index: LogIndex(10 * at + 1), offset: Offset(10 * at + 1) },
             bytes_before: 100,
             log_time_ns: 5 * at,
         };
         let mut retention = Retention::new(LogStart::START, Vec::new());
-        (1..segments).for_each(|at| retention.add_segment(mark(at)));
+        (1..segments).for_each(|at| retention.add_segment(boundary(at)));
         retention
     }
 
@@ -429,7 +440,7 @@ mod tests {
     fn trim_keeps_the_configured_size_and_age() {
         let mut log = retention(10);
         let bytes = |bytes| RetentionSettings { bytes: Some(bytes), ..RetentionSettings::default() };
-        // The last mark is at 91; behind it lies the segment that is being filled.
+        // The last boundary is at 91; behind it lies the segment that is being filled.
         assert_eq!(first(&mut log, bytes(0), 1000), Some(91));
         assert_eq!(first(&mut log, bytes(1), 1000), Some(81));
         assert_eq!(first(&mut log, bytes(100), 1000), Some(81));
@@ -437,7 +448,7 @@ mod tests {
         assert_eq!(first(&mut log, bytes(800), 1000), Some(11));
         assert_eq!(first(&mut log, bytes(801), 1000), None);
         let age = |age_ns| RetentionSettings { age_ns: Some(age_ns), ..RetentionSettings::default() };
-        // The segment before mark `at` ends at 5 * at.
+        // The segment before boundary `at` ends at 5 * at.
         assert_eq!(first(&mut log, age(50), 1000), Some(91));
         assert_eq!(first(&mut log, age(80), 1000), Some(31));
         assert_eq!(first(&mut log, age(95), 1000), None);
@@ -479,7 +490,7 @@ mod tests {
         let keep = RetentionSettings { bytes: Some(100), slack_bytes: 1000, ..RetentionSettings::default() };
         // The log starts at 1 for a slow member, and would start at 81 without it.
         assert_eq!(first(&mut log, keep, 3), None);
-        let wanted = log.last_unneeded(100).map(|mark| log.marks[mark.at].log_start.index.0);
+        let wanted = log.last_unneeded(100).map(|boundary| log.boundaries[boundary.at].log_start.index.0);
         assert_eq!(wanted, Some(81));
     }
 
@@ -520,7 +531,7 @@ mod tests {
     fn slow_member_delays_a_trim_by_age_only_once_more() {
         let mut log = retention(3);
         let keep = RetentionSettings { age_ns: Some(40), slack_bytes: 1000, ..RetentionSettings::default() };
-        // The marks are 95 and 90 ns old.
+        // The boundaries are 95 and 90 ns old.
         assert_eq!(first(&mut log, keep, 3), Some(21));
         let keep = RetentionSettings { age_ns: Some(46), ..keep };
         assert_eq!(first(&mut log, keep, 3), Some(11));
@@ -542,21 +553,24 @@ mod tests {
     }
 
     #[test]
-    fn late_marks_of_a_replaced_log_are_ignored() {
-        let mark = |index: u64| SegmentStart {
+    fn late_boundaries_of_a_replaced_log_are_ignored() {
+        let boundary = |index: u64| SegmentStart {
             log_start: LogStart { index: LogIndex(index), offset: Offset(3 * index) },
             bytes_before: 100,
             log_time_ns: index,
         };
         let mut log = retention(3);
         log.log_start = LogStart { index: LogIndex(50), offset: Offset(150) };
-        log.marks.clear();
-        // Sent before the log was restarted at 50. The mark of the new segment comes after them.
-        [31, 41, 61, 71].into_iter().for_each(|index| log.add_segment(mark(index)));
-        log.add_segment(mark(50));
-        assert!(log.marks.is_empty(), "{:?}", log.marks);
-        log.add_segment(mark(90));
-        assert_eq!(log.marks.iter().map(|mark| mark.log_start.index.0).collect::<Vec<_>>(), [90]);
+        log.boundaries.clear();
+        // Sent before the log was restarted at 50. The boundary of the new segment comes after them.
+        [31, 41, 61, 71].into_iter().for_each(|index| log.add_segment(boundary(index)));
+        log.add_segment(boundary(50));
+        assert!(log.boundaries.is_empty(), "{:?}", log.boundaries);
+        log.add_segment(boundary(90));
+        assert_eq!(
+            log.boundaries.iter().map(|boundary| boundary.log_start.index.0).collect::<Vec<_>>(),
+            [90]
+        );
     }
 
     /// Otherwise a new service could begin at entries that the leader's own trim then deletes.
@@ -572,20 +586,26 @@ mod tests {
     }
 
     #[test]
-    fn truncation_and_trim_remove_marks() {
+    fn truncation_and_trim_remove_boundaries() {
         let mut log = retention(5);
-        let mark = SegmentStart {
+        let boundary = SegmentStart {
             log_start: LogStart { index: LogIndex(25), offset: Offset(25) },
             bytes_before: 40,
             log_time_ns: 60,
         };
-        log.add_segment(mark);
-        assert_eq!(log.marks.iter().map(|mark| mark.log_start.index.0).collect::<Vec<_>>(), [11, 21, 25]);
+        log.add_segment(boundary);
+        assert_eq!(
+            log.boundaries.iter().map(|boundary| boundary.log_start.index.0).collect::<Vec<_>>(),
+            [11, 21, 25]
+        );
         assert!(log.trim(LogIndex(200), LogStart { index: LogIndex(21), offset: Offset(21) }));
         assert!(
             !log.trim(LogIndex(201), LogStart { index: LogIndex(11), offset: Offset(11) }),
             "it never moves back"
         );
-        assert_eq!(log.marks.iter().map(|mark| mark.log_start.index.0).collect::<Vec<_>>(), [25]);
+        assert_eq!(
+            log.boundaries.iter().map(|boundary| boundary.log_start.index.0).collect::<Vec<_>>(),
+            [25]
+        );
     }
 }

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::base::pace::Pace;
-use crate::cli::local::ack_gaps::AckGaps;
-use crate::cli::local::comparison::make_body;
 use crate::cli::terminal::interrupt::Interrupt;
+use crate::host::ack_gaps::AckGaps;
+use crate::host::comparison::make_body;
 use crate::metrics::LatencyRecorder;
 use crate::{Ack, Error, Event, Publisher};
 

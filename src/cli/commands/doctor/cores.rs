@@ -9,7 +9,7 @@ use std::path::Path;
 use super::check::Check;
 use super::host::Host;
 use crate::base::settings::ThreadSettings;
-use crate::cli::local::cores::{join_cores, parse_cores};
+use crate::host::cores::{join_cores, parse_cores};
 use crate::log::layout::LOCK_NAME;
 
 /// The limits of one process.

@@ -23,10 +23,10 @@ use self::measure::RoundTrips;
 use crate::Durability;
 use crate::base::document::Document;
 use crate::cli::args::node;
-use crate::cli::local::machine::Limits;
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::output;
 use crate::config::Settings;
+use crate::host::machine::Limits;
 use crate::metrics::LatencySummary;
 use crate::node::check_security;
 use crate::ops::forms::show;
@@ -209,7 +209,7 @@ fn print_text(checks: &[Check], expected: &Expected) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::{Durability, Expected, RoundTrips, check_flushes, existing_parent};
-    use crate::cli::local::machine::Limits;
+    use crate::host::machine::Limits;
     use crate::metrics::LatencySummary;
 
     fn latency(p50_ns: u64, p99_ns: u64) -> LatencySummary {

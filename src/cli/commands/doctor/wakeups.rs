@@ -9,7 +9,7 @@ use super::check::Check;
 use super::cores::Cores;
 use super::host::Host;
 use crate::base::settings::{IdleStrategy, ThreadSettings};
-use crate::cli::local::cores::{join_cores, parse_cores};
+use crate::host::cores::{join_cores, parse_cores};
 
 /// Light sleep states, such as C1 and C1E, end within this time.
 const EXIT_LATENCY_US_MAX: u64 = 10;

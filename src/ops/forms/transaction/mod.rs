@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 pub use self::parse::{JSON_BYTES_MAX, parse};
 use crate::client::explain_direct_write;
 use crate::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
-use crate::ops::import::copies;
 use crate::ops::import::event::id_prefix;
+use crate::ops::import::republished;
 use crate::{Cluster, Committed, Error, Event, Timing, Transaction};
 
 pub struct Stored {
@@ -63,7 +63,7 @@ fn list_copy_warnings(event: &Event<'_>) -> Vec<&'static str> {
     let is_own = |name: &str| name == WRITES_ATTRIBUTE || (name == ROW_ATTRIBUTE && is_row);
     let copied = event.attributes.iter().filter(|(name, _)| !is_own(name));
     let copied = Vec::from_iter(copied.map(|(name, value)| ((*name).to_owned(), value.to_vec())));
-    copies::list_warnings(event.topic, &copied)
+    republished::list_warnings(event.topic, &copied)
 }
 
 /// The library's warning about a write to a table of timers.

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use tercet::cli::local::comparison::Comparison;
+use tercet::host::comparison::Comparison;
 use tercet::{NodeStatus, StartAt};
 
 use super::consumers::Results;

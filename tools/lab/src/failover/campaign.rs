@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tercet::NodeStatus;
 use tercet::base::prng::Prng;
-use tercet::cli::local::comparison::Comparison;
+use tercet::host::comparison::Comparison;
 
 use super::report::{Report, Round};
 use super::{Args, Kind};

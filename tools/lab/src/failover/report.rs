@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use tercet::cli::local::comparison::Faults;
+use tercet::host::comparison::Faults;
 
 use super::{Args, Kind};
 

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet::cli::local::comparison::make_body;
+use tercet::host::comparison::make_body;
 use tercet::{Cluster, Error, Event, Publisher, Waker};
 
 use super::error::{LabError, LabResult};

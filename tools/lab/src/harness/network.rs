@@ -9,7 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tercet::cli::local::ports::free_addresses;
+use tercet::host::ports::free_addresses;
 
 use super::proxy::{Direction, LinkId, Proxy, Traffic};
 

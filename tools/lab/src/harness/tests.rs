@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::harness::load::{AckRun, History};
 use crate::harness::proxy::{Direction, LinkId, Proxy, Traffic};
 use tercet::base::pace::Pace;
-use tercet::cli::local::ports::free_addresses;
+use tercet::host::ports::free_addresses;
 
 /// Timeout of steps that normally take much less time.
 const LIMIT: Duration = Duration::from_secs(20);

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use tercet::base::settings::SecuritySettings;
-use tercet::cli::local::ports::free_addresses;
+use tercet::host::ports::free_addresses;
 use tercet::log::layout::ENTRIES_POSITION;
 use tercet::protocol::client::IdsChange;
 use tercet::{Cluster as Client, Event, Reject, StartAt, Subscriber};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tercet::cli::local::ports::free_addresses;
+use tercet::host::ports::free_addresses;
 
 use crate::harness::cluster::{Cluster, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};

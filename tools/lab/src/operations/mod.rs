@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use tercet::base::ids::LogIndex;
 use tercet::base::limits::SEGMENT_BYTES_MIN;
-use tercet::cli::local::comparison::Comparison;
 use tercet::config::Settings;
 use tercet::entry::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN};
+use tercet::host::comparison::Comparison;
 use tercet::log::{self, LogOptions, RealDisk};
 use tercet::metrics::names;
 use tercet::node::GROUP;

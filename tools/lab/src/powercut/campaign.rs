@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use tercet::base::clock::NS_PER_S;
 use tercet::base::prng::Prng;
-use tercet::cli::local::comparison::{Comparison, Faults};
 use tercet::config::ThreadingMode;
 use tercet::entry::Durability;
+use tercet::host::comparison::{Comparison, Faults};
 use tercet::{Error, NodeStatus, StartAt};
 
 use crate::harness::cluster::{Cluster, Plan, TIMEOUT};

@@ -17,8 +17,8 @@ use std::time::Duration;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde_json::{Value, json};
 use tercet::base::units::{parse_duration_ns, parse_size_bytes};
-use tercet::cli::local::cores::{CoreList, Division, confine, parse_cores};
-use tercet::cli::local::processes::{MachineTicks, usage};
+use tercet::host::cores::{CoreList, Division, confine, parse_cores};
+use tercet::host::processes::{MachineTicks, usage};
 use tercet::metrics::LatencyRecorder;
 
 use self::client::{Load, Measured, WINDOW};

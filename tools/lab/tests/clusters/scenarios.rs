@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tercet::cli::local::comparison::{Comparison, Faults, make_body};
+use tercet::host::comparison::{Comparison, Faults, make_body};
 use tercet::{Durability, Event, NodeRole, NodeStatus, Publisher};
 use tercet_lab::harness::check;
 use tercet_lab::harness::cluster::{Cluster, Plan, TIMEOUT};

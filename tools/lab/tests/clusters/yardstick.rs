@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
-use tercet::cli::local::processes::own_cores;
+use tercet::host::processes::own_cores;
 
 use crate::needs::{Skip, skip};
 

@@ -10,9 +10,9 @@
 //! It also shares the committed rules with the other agents, and fetches *pieces* (spans of archived events) from peers to fill gaps. Each
 //! report of the reader starts the work of `upkeep/`. On a full disk, the log writer is asked to free space.
 
-mod copies;
 mod erasures;
 mod readers;
+mod redundancy;
 mod requests;
 mod trims;
 

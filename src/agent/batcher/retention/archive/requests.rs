@@ -10,8 +10,8 @@
 
 use std::sync::Arc;
 
-use super::copies;
 use super::erasures::{self};
+use super::redundancy;
 use crate::agent::batcher::Batcher;
 use crate::agent::batcher::context::Refusal;
 use crate::agent::batcher::members::ConfigurationChange;
@@ -374,6 +374,6 @@ impl<C: Clock> Batcher<C> {
             let missing = || format!("node {node} has not reported its archive; start it, or remove it");
             reports.push(report.ok_or_else(missing)?);
         }
-        Ok(copies::find_lost(Span::new(rules.first_offset(), place.log_start), &reports))
+        Ok(redundancy::find_lost(Span::new(rules.first_offset(), place.log_start), &reports))
     }
 }

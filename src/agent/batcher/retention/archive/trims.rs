@@ -5,7 +5,7 @@
 //!
 //! The *slack* is how much the log may keep beyond its limits. These functions change no state. The offset `NEVER` means no bound.
 
-use super::copies;
+use super::redundancy;
 use crate::agent::batcher::Batcher;
 use crate::base::clock::Clock;
 use crate::base::ids::{NodeId, Offset};
@@ -38,7 +38,7 @@ impl<C: Clock> Batcher<C> {
         let voters = self.reports_of(membership.voters().iter().copied());
         // After it has installed a checkpoint, this node's log can begin later than those of the others.
         let first = voters.iter().map(|report| report.log_start).fold(log_start, Offset::min);
-        copies::compute_trim_bound(first, own, &voters, membership.quorum())
+        redundancy::compute_trim_bound(first, own, &voters, membership.quorum())
     }
 
     /// As leader: the first event that a consumer still has to read from the log, or a member to archive.
@@ -68,7 +68,7 @@ impl<C: Clock> Batcher<C> {
         let quorum = remaining().count() / 2 + 1;
         let archived = Span::new(self.archiving.rules.first_offset(), self.retention.log_start().offset);
         let reports = self.reports_of(remaining());
-        let needed = copies::find_needed_copy(archived, self.report_of(node), &reports, quorum);
+        let needed = redundancy::find_needed_copy(archived, self.report_of(node), &reports, quorum);
         let Span { first, next } = needed.filter(|_| membership.contains(node))?;
         Some(format!(
             "node {node} may have the archived events {first} to {}, which no majority of the other voters has yet; wait until \

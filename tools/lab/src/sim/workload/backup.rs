@@ -8,7 +8,7 @@ use crate::sim::disk::SimDisk;
 use crate::sim::net::SimNet;
 use crate::sim::node::{DATA_DIR, client_address};
 use crate::sim::report::Violation;
-use tercet::backup::{LogCopy, read_options};
+use tercet::backup::{NewLog, read_options};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::Incarnation;
 use tercet::base::ids::{ClusterId, EntryId, LogIndex, NodeId};
@@ -91,7 +91,7 @@ impl Backup {
         let dir = Path::new(DATA_DIR);
         let identity = Identity { cluster_id, node_id: NO_NODE, incarnation: Incarnation(1) };
         let mut copy =
-            LogCopy::create(disk.clone(), dir, identity, read_options(), &self.entries[0], checkpoint)?;
+            NewLog::create(disk.clone(), dir, identity, read_options(), &self.entries[0], checkpoint)?;
         self.entries.iter().try_for_each(|entry| copy.append(entry.clone()))?;
         copy.finish()?;
         Ok(disk)

@@ -23,13 +23,13 @@ pub fn read_options() -> LogOptions {
 }
 
 /// Writes a log into a new data directory.
-pub struct LogCopy<D: Disk = RealDisk> {
+pub struct NewLog<D: Disk = RealDisk> {
     store: LogStore<D>,
     unflushed_bytes: usize,
     last: Option<Entry>,
 }
 
-impl<D: Disk + Clone> LogCopy<D> {
+impl<D: Disk + Clone> NewLog<D> {
     /// The log starts with `first`. If that is not the cluster's first entry, it needs a checkpoint.
     ///
     /// # Errors

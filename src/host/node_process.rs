@@ -27,7 +27,7 @@ use rustix::process::{
 
 use crate::node::notify::{NOTIFY_SOCKET, REPAIRING, WATCHDOG_USEC};
 
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Returns a function that appends lines to a log file. Errors are ignored.
 pub fn append_to(log: &Path) -> impl FnMut(&str) + Send + use<> {
