@@ -268,7 +268,7 @@ fn circles_and_imported_commands_are_found() {
     let through_parent =
         through_parent.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
     assert_eq!(find_circles(&through_parent)[0], "b -> c -> c::d -> b");
-    let imported = ["cli::events -> cli::commands::top", "cli::bench -> cli::commands::top"];
+    let imported = ["cli::bench -> cli::commands::top", "cli::events -> cli::commands::top"];
     assert_eq!(find_command_imports(&sources), imported);
 }
 

@@ -158,5 +158,6 @@ fn nodes_report_each_counter_that_commands_read() {
         Vec::from_iter(row["counters"].as_object().unwrap().keys().filter_map(|key| key.split('.').next()));
     let missing =
         Vec::from_iter(NodeMetrics::NAMES.iter().chain(PeerMetrics::NAMES).filter(|it| !names.contains(it)));
-    assert_eq!(missing, [&""; 0]);
+    // Only a node that repairs its log, or has a standby node, has these.
+    assert!(missing.iter().all(|name| name.starts_with("mending_") || name.contains("standby")), "{missing:?}");
 }

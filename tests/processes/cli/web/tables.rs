@@ -374,10 +374,10 @@ fn page_shows_rows_as_text() {
         ("Next rows", ["00449", "page 3, 50 rows"]),
         ("Previous rows", ["00399", "page 2, 200 rows"]),
     ] {
-        browser.click("button", button);
+        browser.click("a", button);
         browser.wait_for_text(&parts);
     }
-    browser.run("const input = document.querySelector('#prefix'); input.value = '0001'; input.oninput()");
+    browser.run("const input = document.querySelector('#table input[type=search]'); input.value = '0001'; input.dispatchEvent(new Event('input', { bubbles: true }))");
     browser.wait_for_text(&["00019", "10 rows"]);
     assert_eq!(browser.log("browser"), Vec::<String>::new(), "errors and violations of the security policy");
 }

@@ -443,6 +443,11 @@ fn accept() -> ClientHelloAccept<'static> {
     }
 }
 
+fn status_with_texts() -> ServerMessage<'static> {
+    let texts = Vec::from_iter(StatusText::new(TextKind::ServiceName, "book"));
+    ServerMessage::Status { status: Box::new(status()), texts }
+}
+
 fn status() -> StatusReply<'static> {
     StatusReply {
         request_id: 5,
@@ -520,13 +525,7 @@ fn server_samples(entry: &Entry) -> Vec<(&'static str, ServerMessage<'_>)> {
         ("", ServerMessage::HelloReply(ClientHelloReply::Accept(accept()))),
         (" (refused)", ServerMessage::HelloReply(refuse)),
         ("", ServerMessage::Pong { request_id: 5 }),
-        (
-            "",
-            ServerMessage::Status {
-                status: Box::new(status()),
-                texts: Vec::from_iter(StatusText::new(TextKind::ServiceName, "book")),
-            },
-        ),
+        ("", status_with_texts()),
         ("", ServerMessage::Latency(Box::new(latency()))),
         ("", ServerMessage::TransferReply { request_id: 5, outcome: TransferOutcome::Done }),
         (" (not leader)", ServerMessage::TransferReply { request_id: 5, outcome: elsewhere }),
