@@ -11,10 +11,12 @@ use parking_lot::Mutex;
 
 use super::claim::StoredManifest;
 use super::manifest::{OBJECT_BYTES, Object};
-use super::store::{REQUESTS_MAX, Store, StoreError};
+use super::store::{Store, StoreError};
 
+/// So many parts of the log are loaded at once.
+pub(super) const PREFETCHED_MAX: usize = 3;
 /// This is enough for two readers at different places of the log.
-const WINDOWS_MAX: usize = 2 * REQUESTS_MAX + 2;
+const WINDOWS_MAX: usize = 2 * PREFETCHED_MAX;
 const WINDOW_BYTES_MIN: u64 = 16 << 10;
 
 #[derive(Clone)]

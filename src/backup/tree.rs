@@ -10,10 +10,10 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use super::downloads::{Downloads, ReadFailure};
+use super::downloads::{Downloads, PREFETCHED_MAX, ReadFailure};
 use super::manifest::{Contents, LogPart, Object};
 use super::names::log_of;
-use super::store::{REQUESTS_MAX, Store, StoreError};
+use super::store::{Store, StoreError};
 use super::uploads::Uploads;
 use crate::base::ids::{ClusterId, LogIndex};
 use crate::log::Lock;
@@ -141,7 +141,7 @@ impl Tree {
             }
             self.log[place..]
                 .iter()
-                .take(REQUESTS_MAX)
+                .take(PREFETCHED_MAX)
                 .for_each(|part| self.downloads.prefetch(&part.object));
         }
         for object in self.list_objects(node) {

@@ -164,7 +164,8 @@ impl Client {
             builder = builder.header(*name, value);
         }
         let response = match method {
-            Method::PUT => self.agent.run(builder.body(request.body)?)?,
+            // A server can refuse before it has read the body. Without this header, it then resets the connection, and its answer is lost.
+            Method::PUT => self.agent.run(builder.header("expect", "100-continue").body(request.body)?)?,
             _ => self.agent.run(builder.body(())?)?,
         };
         self.has_answered.store(true, Ordering::Relaxed);

@@ -159,5 +159,8 @@ fn nodes_report_each_counter_that_commands_read() {
     let missing =
         Vec::from_iter(NodeMetrics::NAMES.iter().chain(PeerMetrics::NAMES).filter(|it| !names.contains(it)));
     // Only a node that repairs its log, or has a standby node, has these.
-    assert!(missing.iter().all(|name| name.starts_with("mending_") || name.contains("standby")), "{missing:?}");
+    assert!(
+        missing.iter().all(|name| name.starts_with("mending_") || name.contains("standby")),
+        "{missing:?}"
+    );
 }

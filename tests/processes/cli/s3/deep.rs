@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tercet::Event;
 use tercet::backup::Manifest;
@@ -58,6 +58,7 @@ impl Server {
             "-master.telemetry=false",
             "-master.volumeSizeLimitMB=256",
             "-volume.max=100",
+            "-master.electionTimeout=1s",
             "-s3.port.iceberg=0",
         ]);
         weed.args(["-s3.config=users.json", "-s3.cert.file=server.pem", "-s3.key.file=server.pem"]);
@@ -138,8 +139,13 @@ fn restore(endpoint: &str, cluster: &TestCluster, flags: &str) -> CommandOutput 
 }
 
 fn export(endpoint: &str, address: &str) -> Vec<String> {
-    let lines = run_at(endpoint, &format!("log export --data-dir {address}")).expect_code(0).json_lines();
-    lines.iter().filter_map(|line| line["body"].as_str()).map(str::to_owned).collect()
+    let text = run_at(endpoint, &format!("log export --data-dir {address}")).expect_code(0).text();
+    // The other lines are noise, which takes long to parse.
+    let events = text
+        .lines()
+        .filter(|line| line.len() < 1000)
+        .map(|line| serde_json::from_str::<Value>(line).unwrap());
+    events.map(|event| event["body"].as_str().unwrap().to_owned()).collect()
 }
 
 #[test]
@@ -225,6 +231,13 @@ fn wrong_settings_and_damage_get_one_line() {
     finish(late.env("FAKETIME_DONT_FAKE_MONOTONIC", "1")).expect_code(2).expect_line("correct the clock");
     run_at(url, "log verify --data-dir s3://absent/billing").expect_code(2).expect_line("doesn't exist");
 
+    // The server refuses the probes of this large manifest before it has read them.
+    let mut manifest = server.read_manifest();
+    let files = &mut manifest.previous.entry(1).or_default().files;
+    files.extend((0..30_000).map(|number| (format!("{number:0100}"), Vec::new())));
+    server.put("manifest", &manifest.encode());
+    finish(to_update(url, &cluster).arg("--prune")).expect_code(0);
+
     let log = server.read_manifest().current.unwrap().log;
     let mut bytes = server.get(&log[1].object.key);
     bytes[100_000] ^= 1;
@@ -301,7 +314,7 @@ fn start_faulty_proxy(server: &Server) -> String {
 fn publish_until(cluster: &TestCluster, is_over: &AtomicBool) {
     let mut publisher = client(cluster).anonymous_publisher().unwrap();
     for number in (0..100_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-        publisher.send(Event::new("noise", &[0xff; 40_000])).unwrap();
+        publisher.send(Event::new("noise", &[0xff; 20_000])).unwrap();
         publisher.publish(Event::new("orders", &number.to_string())).unwrap();
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -312,7 +325,7 @@ fn backup_restores_after_each_killed_or_overtaken_update() {
     let server = Server::start();
     let proxy = start_faulty_proxy(&server);
     let cluster = TestCluster::start_with(1, |settings| {
-        settings.log.retention_bytes = Some(16 << 20);
+        settings.log.retention_bytes = Some(8 << 20);
         settings.log.retention_slack_bytes = Some(0);
     });
     tercet(&cluster, "topic keep orders --forever").expect_code(0);

@@ -24,7 +24,9 @@ pub fn start(server: &str, choose: impl Fn(&str) -> Fault + Send + Sync + 'stati
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let shared = Arc::clone(&shared);
-            std::thread::spawn(move || serve(client, &shared.0, &shared.1));
+            std::thread::spawn(move || {
+                serve(client, &shared.0, &shared.1).unwrap_or_else(|error| eprintln!("proxy: {error}"));
+            });
         }
     });
     url
@@ -32,9 +34,12 @@ pub fn start(server: &str, choose: impl Fn(&str) -> Fault + Send + Sync + 'stati
 
 fn serve(mut client: TcpStream, server: &str, choose: &impl Fn(&str) -> Fault) -> io::Result<()> {
     let mut reader = BufReader::new(&client);
-    let head =
+    let mut head =
         Vec::from_iter((&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()));
     let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    if head.extract_if(.., |line| line.starts_with("expect:")).count() > 0 {
+        (&client).write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
+    }
     let mut body = vec![0; length.unwrap_or(0)];
     reader.read_exact(&mut body)?;
     let Some(first) = head.first() else { return Ok(()) };
@@ -55,9 +60,10 @@ fn serve(mut client: TcpStream, server: &str, choose: &impl Fn(&str) -> Fault) -
     }
     let mut upstream = TcpStream::connect(server)?;
     upstream.write_all(format!("{}\r\nConnection: close\r\n\r\n", head.join("\r\n")).as_bytes())?;
-    upstream.write_all(&body)?;
+    // A server can answer before it has read the body, and then resets the connection.
+    let _ = upstream.write_all(&body);
     let mut answer = Vec::new();
-    upstream.read_to_end(&mut answer)?;
+    let _ = upstream.read_to_end(&mut answer);
     match fault {
         Fault::CutAnswer => answer.truncate(answer.len() / 2),
         Fault::HideFailedCondition if answer.starts_with(b"HTTP/1.1 412") => {
