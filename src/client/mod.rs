@@ -63,7 +63,6 @@ pub(crate) use self::error::warn::take_filter_warning;
 pub(crate) use self::exit::take_unacknowledged;
 pub use self::exit::wait_for_clients;
 pub(crate) use self::gateway::counter::{CountedPart, TopicCounter};
-pub(crate) use self::gateway::pool::{Lease, Permit, Pool};
 pub(crate) use self::gateway::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::links::Waker;
 pub use self::publisher::{Ack, Caller, Committed, Event, Publisher, Reply, SharedCaller, SharedPublisher};

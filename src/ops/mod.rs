@@ -4,4 +4,5 @@ pub mod erase;
 pub mod forms;
 pub mod health;
 pub mod import;
+pub mod pool;
 pub mod retry;

@@ -22,8 +22,8 @@ use super::source::Source;
 use super::upload::Budgets;
 use crate::base::limits::ABANDONED_AFTER_NS;
 use crate::base::text::shown;
-use crate::client::{Lease, Pool};
 use crate::entry::ID_ATTRIBUTE;
+use crate::ops::pool::{Lease, Pool};
 use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher, Timing};
 
 /// The maximum number of producers that keep their publishers.

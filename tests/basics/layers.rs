@@ -20,7 +20,7 @@ const RULES: &[(&str, &[&str])] = &[
     ("net", &["base"]),
     ("http", &["base", "net"]),
     ("kafka::wire", &["base", "entry"]),
-    ("kafka::gateway", &["base", "entry", "net", "metrics", "http", "client", "kafka::wire"]),
+    ("kafka::gateway", &["base", "entry", "net", "metrics", "http", "client", "ops", "kafka::wire"]),
     ("log", &["base", "entry", "raft"]),
     ("protocol::frame", &["base"]),
     ("protocol::archive", &["base", "entry", "protocol::frame"]),

@@ -64,7 +64,8 @@ pub use self::session::Session;
 pub use self::topics::{disown_rule, read_wanted_ages};
 use crate::base::address::Address;
 use crate::base::budget::Budget;
-use crate::client::{Cluster, Pool};
+use crate::client::Cluster;
+use crate::ops::pool::Pool;
 
 const REQUESTS_BYTES: usize = 64 << 20;
 const EXPANDED_BYTES: usize = 32 << 20;

@@ -22,11 +22,12 @@ use super::warnings::{bad_answer, warn};
 use super::{Gateway, count, topics};
 use crate::base::budget::Share;
 use crate::base::text::shown;
-use crate::client::{Client, Error, Permit};
+use crate::client::{Client, Error};
 use crate::kafka::wire::response::Produced;
 use crate::kafka::wire::{
     Batch, Code, Partition, PartitionId, Produce, ProducerStamp, REQUEST_BYTES_MAX, Records, Refusal, Writer,
 };
+use crate::ops::pool::Permit;
 
 /// This number of requests of a connection can wait for their commit.
 const PENDING_MAX: usize = 64;

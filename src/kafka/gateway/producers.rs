@@ -23,8 +23,9 @@ use super::warnings::warn;
 use super::{Gateway, count};
 use crate::base::checksum::hash64;
 use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
-use crate::client::{Cluster, Error, Event, Pool, Producer as ProducerRow, Publisher};
+use crate::client::{Cluster, Error, Event, Producer as ProducerRow, Publisher};
 use crate::kafka::wire::{Code, PARTITIONS_MAX, PartitionId, ProducerStamp, Record, Refusal};
+use crate::ops::pool::Pool;
 
 /// After this many, Kafka's sequences begin at 0 again.
 const SEQUENCES: u64 = 1 << 31;

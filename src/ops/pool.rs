@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::client::cluster::Cluster;
+use crate::client::Cluster;
 use crate::client::system::Stopwatch;
 
 pub(crate) struct Pool<K, T> {
