@@ -196,7 +196,7 @@ impl Cluster {
         Self { system, ..self }.leave_pool()
     }
 
-    pub(super) fn start_stopwatch(&self) -> Stopwatch {
+    pub(crate) fn start_stopwatch(&self) -> Stopwatch {
         Stopwatch::start(&self.system)
     }
 

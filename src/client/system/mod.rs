@@ -95,7 +95,7 @@ pub trait Poll: Send + Sync {
 
 /// Measures the time since its start.
 #[derive(Clone, Debug)]
-pub(super) struct Stopwatch {
+pub(crate) struct Stopwatch {
     system: Arc<dyn System>,
     started_ns: u64,
 }

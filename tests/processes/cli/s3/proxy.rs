@@ -63,7 +63,12 @@ fn serve(mut client: TcpStream, server: &str, choose: &impl Fn(&str) -> Fault) -
     // A server can answer before it has read the body, and then resets the connection.
     let _ = upstream.write_all(&body);
     let mut answer = Vec::new();
-    let _ = upstream.read_to_end(&mut answer);
+    let mut block = vec![0; 64 << 10];
+    while !is_whole(&answer, first)
+        && let Ok(count @ 1..) = upstream.read(&mut block)
+    {
+        answer.extend_from_slice(&block[..count]);
+    }
     match fault {
         Fault::CutAnswer => answer.truncate(answer.len() / 2),
         Fault::HideFailedCondition if answer.starts_with(b"HTTP/1.1 412") => {
@@ -73,4 +78,18 @@ fn serve(mut client: TcpStream, server: &str, choose: &impl Fn(&str) -> Fault) -
         _ => {}
     }
     client.write_all(&answer)
+}
+
+/// SeaweedFS can keep a connection open in spite of `Connection: close`, so the answer itself must show its end.
+fn is_whole(answer: &[u8], request: &str) -> bool {
+    let Some(head_bytes) = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n") else { return false };
+    let head = String::from_utf8_lossy(&answer[..head_bytes]).to_lowercase();
+    if request.starts_with("HEAD") {
+        return true;
+    }
+    if head.contains("transfer-encoding: chunked") {
+        return answer.ends_with(b"\r\n0\r\n\r\n");
+    }
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    answer.len() >= head_bytes + 4 + length.unwrap_or(0)
 }
