@@ -70,7 +70,11 @@ impl<C: Clock> Batcher<C> {
             && let Ok(log_start) = entry.view().trim()
         {
             let deleted = self.retention.log_start().offset..log_start.offset;
-            self.retention.apply_trim(entry.index(), log_start, &mut self.cx);
+            if self.retention.boundaries.apply_trim(entry.index(), log_start) {
+                self.checkpoint_schedule.note_trim();
+                self.cx.raft.log_trimmed(log_start.index.prev());
+                self.cx.rings.commit_tail.set_log_start(log_start.offset.0);
+            }
             self.warn_of_unread(deleted);
         }
 
@@ -81,15 +85,17 @@ impl<C: Clock> Batcher<C> {
         self.cx.counters.bytes_committed.add(entry.len_bytes() as u64);
         // No checkpoint is written while the state is ahead of the log. So one is requested when the log has caught up.
         if self.publishing.compare_with_checkpoint(&self.cx) {
-            self.retention.checkpoints.request();
+            self.checkpoint_schedule.request();
         }
     }
 
     /// Warns if a trim has deleted events that a consumer had not read. Consumers that lost events earlier are not named again.
     fn warn_of_unread(&self, deleted: Range<Offset>) {
         let unread = self.publishing.producers().consumers_in(deleted.clone());
-        let mut consumers =
-            unread.filter(|name| !self.is_archived_for(name, deleted.start)).map(consumer_of).peekable();
+        let mut consumers = unread
+            .filter(|name| !self.readers().is_archived_for(name, deleted.start))
+            .map(consumer_of)
+            .peekable();
         if let Some(first) = consumers.peek().copied() {
             tracing::warn!(
                 "deleted events that consumer '{first}' had not read, perhaps only of other topics (consumers affected: {}); if it \

@@ -3,11 +3,6 @@
 //!
 //! A part can't borrow the whole batcher, because it is one of its fields. So the state that all parts share is here. Replies and
 //! commands for the log writer must not be lost: if their ring is full, they wait in a backlog.
-//!
-//! Some fields pass a result between parts. For example, `run_service.rs` sets `refusal_of_puts`, and `publishing/` then refuses rows. The
-//! methods here only read, queue messages, or stop the node.
-
-use std::sync::Arc;
 
 use super::callers::Callers;
 use super::log_tail::LogTail;
@@ -16,15 +11,11 @@ use crate::agent::rings::BatcherRings;
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, LogCommand, ReplyTo};
 use crate::agent::rings::control::{Control, Fatal};
-use crate::agent::service::AckedCalls;
-use crate::base::ids::{LogIndex, NodeId, Offset, Term};
-use crate::entry::{ArchiveRules, EventView, checked_events};
+use crate::base::ids::{NodeId, Term};
 use crate::metrics::Counters;
-use crate::protocol::client::{AckKind, AckRun, Leader, PublishErrorCode, RequestErrorCode, ServerMessage};
+use crate::protocol::client::{Leader, RequestErrorCode, ServerMessage};
 use crate::protocol::peer::DiskSpace;
 use crate::raft::Raft;
-use crate::stream::KnownProducer;
-use crate::tables::Tables;
 
 /// Why a client's request is refused.
 #[derive(Clone)]
@@ -49,14 +40,6 @@ pub struct Context {
     pub control: Control,
     /// The term and its leader, as clients were notified last.
     pub announced_leader: (Term, Option<NodeId>),
-    /// The first event that no node's service has applied.
-    pub service_position: Offset,
-    /// Why this node's tables take no puts now.
-    pub refusal_of_puts: Option<Refusal<PublishErrorCode>>,
-    /// A recent copy of the rows, while this leader's tables are full. A put that makes no row larger is still accepted.
-    pub full_rows: Option<Box<Tables>>,
-    /// The rules of the newest configuration, whose erasures apply to new dead letters. They are empty before cluster version 10.
-    pub newest_rules: Arc<ArchiveRules>,
     /// The space for further segments on this node's disk, if it is known.
     pub disk_space: Option<DiskSpace>,
     pub counters: BatcherCounters,
@@ -77,17 +60,6 @@ impl Context {
 
     pub fn reply(&mut self, reply: BatcherReply) {
         self.reply_backlog.send(&mut self.rings.to_dispatcher, reply);
-    }
-
-    /// The events are committed.
-    pub fn acknowledge(&mut self, connection: ConnectionId, run: AckRun) {
-        self.reply(BatcherReply::Ack { connection, run });
-        if self.callers.is_caller(connection) && run.kind.has_reply() {
-            let applied = self.log.applied();
-            let erasure = self.newest_rules.newest_erasure().filter(|_| run.kind != AckKind::Written);
-            let erased_at = erasure.map_or(LogIndex::ZERO, |erasure| erasure.since.min(applied.index));
-            self.callers.send(AckedCalls { connection, run, last_offset: applied.last_offset(), erased_at });
-        }
     }
 
     pub fn answer(&mut self, connection: ConnectionId, message: &ServerMessage<'_>) {
@@ -127,23 +99,6 @@ impl Context {
     /// Whether the entries that wait for the log writer are within their limit.
     pub fn is_writer_fast_enough(&self) -> bool {
         self.log_backlog.is_empty() && self.log.unwritten_bytes() < self.settings.limits.unsettled_bytes_limit
-    }
-
-    /// Why the tables don't take these encoded events now.
-    pub fn refusal_of_rows(&self, events: &[u8]) -> Option<&Refusal<PublishErrorCode>> {
-        let refusal = self.refusal_of_puts.as_ref()?;
-        let full = self.full_rows.as_ref().filter(|_| refusal.code == PublishErrorCode::TablesFull);
-        let is_refused = |event: EventView<'_>| match full {
-            Some(full) => full.is_grown_by(&event),
-            None => event.row().is_some_and(|row| row.value.is_some()),
-        };
-        checked_events(events).any(is_refused).then_some(refusal)
-    }
-
-    /// The position of a consumer, as users see it. For a service, it includes the events applied since the last snapshot.
-    pub fn position_of(&self, known: &KnownProducer<'_>) -> Offset {
-        let stored = known.consumer.unwrap_or_default().position;
-        if known.is_service { stored.max(self.service_position) } else { stored }
     }
 
     pub fn stop_for_divergence(&self, reason: String) {

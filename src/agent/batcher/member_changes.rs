@@ -54,7 +54,7 @@ impl<C: Clock> Batcher<C> {
         }
         if change.kind == ChangeKind::Remove
             && self.cx.raft.is_leader()
-            && let Some(text) = self.obstacle_to_removal(change.node)
+            && let Some(text) = self.retention.obstacle_to_removal(change.node, &self.facts())
         {
             return self.cx.refuse(reply_to, RequestErrorCode::NotReady, &text);
         }

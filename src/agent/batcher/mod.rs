@@ -18,16 +18,21 @@
 //! | `LogStore` | what the files contain: appended, written, flushed |
 //! | `LogWriter` | what it has last reported to the batcher |
 //!
-//! The state belongs to parts with private fields, which `docs/CODE_STRUCTURE.md` lists. The methods of [`Batcher`] connect them.
-//! This file also appends the trims that `retention/` plans, and has read-only methods for the invariants of the simulator.
+//! The state belongs to *parts*, each in a folder. A part never imports [`Batcher`], and changes only itself and its arguments. The files
+//! beside this one connect the parts. `docs/CODE_STRUCTURE.md` lists both.
 
+mod archive_requests;
+mod backup_requests;
 mod callers;
 mod checkpoint;
+mod checkpoints;
 mod commit;
 mod context;
 mod divergence;
 mod election;
 mod id_rules;
+mod install;
+mod leadership;
 mod log_tail;
 mod member_changes;
 mod members;
@@ -36,22 +41,27 @@ mod publishing;
 mod ready;
 mod receive;
 mod recent_chains;
+mod repair_requests;
+mod report;
 mod requests;
 mod retention;
+mod run_retention;
 mod run_service;
+mod send;
 mod service;
 mod settings;
 mod short_turn;
 mod start;
 mod status;
-mod tables;
-mod upkeep;
+mod table_requests;
+mod time_requests;
+mod timers;
 
+pub use checkpoint::schedule::SEGMENTS_BESIDE_TRIM_MAX;
 pub use log_tail::LogPosition;
 pub(super) use members::recovery_advice;
 pub use members::{Configurations, Own, Pins, memberships_of};
 pub use recent_chains::RecentChains;
-pub use retention::checkpoint_schedule::SEGMENTS_BESIDE_TRIM_MAX;
 pub use settings::{BatcherLimits, BatcherSettings};
 pub use start::BatcherStart;
 pub use status::write_times::WriteTimes;
@@ -62,31 +72,31 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use self::checkpoint::receive::CheckpointReceiver;
+use self::checkpoint::schedule::CheckpointSchedule;
 use self::context::Context;
 use self::election::disk_watch::{DiskWatch, owes_old_entries};
 use self::election::leader_watch::LeaderWatch;
 use self::election::raft_timeouts::RaftTimeouts;
 use self::election::transfer::LeadershipTransfer;
+use self::install::ReceivedCheckpoint;
 use self::log_tail::LogTail;
 use self::members::Members;
 use self::peers::{Peer, Peers};
 use self::publishing::Publishing;
-use self::retention::log_start::Retention;
-use self::retention::voter_settings::{VoterLink, VoterSettings, judge_voter};
+use self::retention::{ListCopies, Retention};
 use self::service::Services;
 use self::short_turn::Turn;
-use self::status::gauges::Gauges;
+use self::status::Status;
 use self::status::stages::FlushClock;
-use self::status::write_times::WindowEnd;
+use self::time_requests::WindowEnd;
 use super::Agent;
 use super::rings::commands::{LogCommand, LogEvent};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
 use crate::base::net::Readiness;
-use crate::entry::{Durability, LogStart, encode_noop, encode_trim};
+use crate::entry::Durability;
 use crate::log::MAPPED_TAIL_SINCE;
-use crate::protocol::peer::Report;
-use crate::raft::{Progress, Raft};
+use crate::raft::Raft;
 use crate::stream::Producers;
 
 /// Decides what is in the log: it runs Raft, puts events into entries, and applies what is committed.
@@ -99,6 +109,9 @@ pub struct Batcher<C> {
     members: Members,
     peers: Peers,
     checkpoint_receiver: CheckpointReceiver,
+    /// A complete and valid checkpoint. It is here only while the Raft core decides whether to install it.
+    received_checkpoint: Option<ReceivedCheckpoint>,
+    checkpoint_schedule: CheckpointSchedule,
     /// The encoded checkpoint that a backup client is fetching in pieces.
     backup_checkpoint: Option<Arc<Vec<u8>>>,
     encoder: checkpoint::encode::Encoder,
@@ -106,12 +119,8 @@ pub struct Batcher<C> {
     window_ends: VecDeque<WindowEnd>,
     /// Samples of when events were written, for the lag of consumers and standby nodes.
     write_times: WriteTimes,
-    /// When the oldest unread event of each late consumer was written, for the metrics.
-    waiting_times: status::waiting::WaitingTimes,
     retention: Retention,
-    archiving: retention::archive::ArchiveTracker,
-    list_copies: retention::topic_lists::ListCopies,
-    upkeep: upkeep::Upkeep,
+    list_copies: ListCopies,
     disk_watch: DiskWatch,
     leader_watch: LeaderWatch,
     /// Whether this node was the leader when the Raft core last reported a change of its role.
@@ -128,8 +137,7 @@ pub struct Batcher<C> {
     services: [Services; 2],
     /// As leader: the monotonic time at which the next timer is due.
     next_due_ns: Option<u64>,
-    gauges: Gauges,
-    standby_gauges: status::standby::StandbyGauges,
+    status: Status,
 }
 
 impl<C: Clock> Agent for Batcher<C> {
@@ -191,8 +199,7 @@ impl<C: Clock> Agent for Batcher<C> {
         self.cx.log.trim_memory(work == 0);
         work += self.encode_checkpoints();
         self.finish_drain();
-        // This also sends the periodic reports to the peers, and starts the archive's work of each second.
-        self.update_gauges();
+        self.run_periodic_work();
         self.publishing.prepare_batch(&self.cx);
         work
     }
@@ -204,11 +211,12 @@ impl<C: Clock> Agent for Batcher<C> {
             self.disk_watch.deadline_ns(),
             self.next_due_ns,
             self.encoder.deadline_ns(),
-            self.retention.checkpoints.deadline_ns(self.cx.now_ns),
+            self.checkpoint_schedule.deadline_ns(self.cx.now_ns),
             self.announcement_due_ns,
             self.services.iter().filter_map(Services::deadline_ns).min(),
             self.transfer.deadline_ns().filter(|_| !self.cx.raft.is_transferring()),
             self.retention
+                .boundaries
                 .deadline_ns(&self.cx.log)
                 .filter(|_| self.cx.raft.is_leader() && !self.cx.raft.is_transferring()),
         ];
@@ -259,9 +267,12 @@ impl<C: Clock> Batcher<C> {
                 self.disk_watch.note_progress(self.cx.now_ns);
                 self.members.hard_state_flushed(write_id, &mut self.cx);
             }
-            LogEvent::SegmentStarted(start) => self.retention.add_segment(start),
+            LogEvent::SegmentStarted(start) => {
+                self.retention.boundaries.add_segment(start);
+                self.checkpoint_schedule.note_segment();
+            }
             LogEvent::CheckpointWritten | LogEvent::CheckpointRefused => {
-                self.retention.checkpoints.allow_next()
+                self.checkpoint_schedule.allow_next()
             }
             LogEvent::Refusal(refusal) => self.disk_watch.set_refusal(refusal),
             LogEvent::ReserveRefusal(refusal) => self.note_reserve(refusal),
@@ -324,89 +335,6 @@ impl<C: Clock> Batcher<C> {
             work += 1;
         }
         work
-    }
-
-    /// Puts the voters' retention settings in force. A leader then appends a trim, new rules of the archive, or a no-op, if one is due.
-    fn trim_if_due(&mut self) -> usize {
-        if !self.retention.start_check(self.cx.raft.is_transferring(), self.cx.now_ns) {
-            return 0;
-        }
-        let is_leader = self.cx.raft.is_leader();
-        let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
-        self.retention.update_settings(self.voters_retention(), is_leader, log_time_ns, &mut self.cx);
-        if !is_leader {
-            return 0;
-        }
-
-        let needed = self.needed_log_start(None);
-        let trim = self.retention.plan_trim(needed, self.protected_log_start(), &self.cx.log, self.cx.now_ns);
-        if let Some((log_start, reason)) = trim {
-            let Some(index) =
-                self.publishing.append_request(&mut self.cx, |context| encode_trim(context, log_start))
-            else {
-                return 0;
-            };
-            self.retention.trim_appended(index, reason);
-            self.cx.counters.trims.increment();
-            return 1;
-        }
-        if self.age_archive() {
-            return 1;
-        }
-
-        // Only entries store the log's time. So a quiet log gets a no-op while a deletion or a timer waits for that time.
-        let is_due = !self.publishing.has_open_batch()
-            && (self.retention.is_time_entry_due(&self.cx.log, self.cx.now_ns)
-                || self.needs_time_for_rows()
-                || self.needs_time_for_trim()
-                || self.needs_time_for_archive());
-        if !is_due {
-            return 0;
-        }
-        let appended = self.publishing.append_request(&mut self.cx, encode_noop);
-        usize::from(appended.is_some())
-    }
-
-    /// As leader: the first entry that snapshots need, and the first event that is not safely archived. No trim may pass either.
-    pub(super) fn protected_log_start(&self) -> LogStart {
-        LogStart { index: self.service_start(), offset: self.archive_trim_bound() }
-    }
-
-    /// As leader: the first entry and the first event that consumers, services and members still need, except one member.
-    pub(super) fn needed_log_start(&mut self, except: Option<NodeId>) -> LogStart {
-        let own = self.cx.settings.node_id;
-        let others =
-            self.cx.raft.membership().members().filter(|member| *member != own && Some(*member) != except);
-        let reached = others.filter_map(|member| self.cx.raft.progress(member)).map(Progress::stable).min();
-        let applied = self.cx.log.applied().index;
-        let reached = reached.map_or(applied, |reached| reached.min(applied));
-        let index = self.first_needed_by_services().map_or(reached.next(), |index| index.min(reached.next()));
-        LogStart { index, offset: self.first_needed_offset() }
-    }
-
-    pub(super) fn send_retention(&mut self, slot: usize) {
-        self.peers.report(slot, Report::Retention(self.cx.settings.retention), &self.cx);
-    }
-
-    /// This node, unless it is a standby node, and the voters that count, with their settings. `None` until all of them have sent theirs.
-    fn voters_retention(&self) -> Option<Vec<(NodeId, RetentionSettings)>> {
-        let own = (self.cx.settings.node_id, self.cx.settings.retention);
-        let mut voters = if self.is_standby() { Vec::new() } else { vec![own] };
-        for peer in self.peers.iter() {
-            if !self.cx.raft.membership().is_voter(peer.id()) {
-                continue;
-            }
-            let Peer { retention, linked_ns, .. } = *peer;
-            let link = peer.link.filter(|_| self.members.is_linked(peer));
-            let link = link.map(|link| VoterLink { start: link.start, linked_ns });
-            match judge_voter(retention, link, self.cx.started_ns, self.cx.now_ns) {
-                VoterSettings::Known(settings) => voters.push((peer.id(), settings)),
-                VoterSettings::Expected => return None,
-                VoterSettings::Ignored => {}
-            }
-        }
-        voters.sort_unstable_by_key(|(node, _)| *node);
-        Some(voters)
     }
 
     /// Publishes to the reader how much of the committed log is in the files.
@@ -510,16 +438,16 @@ impl<C: Clock> Batcher<C> {
             log_backlog_count: self.cx.log_backlog.len(),
             reply_backlog_count: self.cx.reply_backlog.len(),
             messages_count: self.cx.raft.held_count(),
-            segments_beside_trim: self.retention.checkpoints.count_segments_beside_trim(self.cx.now_ns),
+            segments_beside_trim: self.checkpoint_schedule.count_segments_beside_trim(self.cx.now_ns),
             is_trim_paused_on_full_disk: self.disk_watch.is_full()
                 && !self.cx.control.is_stopped()
-                && self.retention.checkpoints.deadline_ns(self.cx.now_ns).is_some(),
+                && self.checkpoint_schedule.deadline_ns(self.cx.now_ns).is_some(),
         }
     }
 
     /// As leader: the trim entry that is not applied yet.
     pub fn trim_in_progress(&self) -> Option<EntryId> {
-        self.retention.trim_in_progress().map(|index| EntryId::new(self.cx.raft.term(), index))
+        self.retention.boundaries.trim_in_progress().map(|index| EntryId::new(self.cx.raft.term(), index))
     }
 
     /// The start of a peer that was connected before this turn, and has sent something lately.

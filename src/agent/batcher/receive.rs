@@ -122,8 +122,6 @@ impl<C: Clock> Batcher<C> {
                     self.services[ServiceKind::Program as usize].count_soon();
                 }
                 let report = self.limit_to_confirmed(report);
-                // Each `receive_for_*` call handles the reports of its part, and returns any other report.
-                let report = report.and_then(|report| self.receive_for_lists(from, report));
                 if let Some(report) = report.and_then(|report| self.receive_for_archive(from, report)) {
                     self.peers.note_report(slot, report, start, self.publishing.clock(), self.cx.now_ns);
                 }

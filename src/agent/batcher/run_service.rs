@@ -2,17 +2,15 @@
 //!
 //! A node has up to two state machines: the program's service, and the built-in tables. `service/` decides for each one, from a read-only
 //! `View` of the batcher. This file carries out the decisions that change other parts: it opens a new service, requests a transfer of
-//! leadership, and stores in the `Context` whether puts are refused.
+//! leadership, and tells `publishing/` whether puts are refused.
 //!
 //! `run_service` also lends `Publishing` and `Peers` to `service/`. So a turn can append outputs and parts of snapshots, send parts and
 //! reports to peers, and answer queries.
-//!
-//! In the `Context`, a turn also sets `service_position` and the gauge `timers_late_ms`, and stores or drops `full_rows`. At setup, the
-//! program's service is added to the count of subscribers.
 
 use super::Batcher;
 use super::callers::Callers;
 use super::context::Refusal;
+use super::retention::ServiceNeeds;
 use super::service::{LogClaim, NotCompared, Services, View, service_start};
 use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{LocalParts, Question};
@@ -64,8 +62,15 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn services_with_view(&mut self, kind: ServiceKind) -> (&mut Services, View<'_>) {
         let known_commit = self.known_commit();
         let Self { services, cx, publishing, members, peers, retention, .. } = self;
-        let view =
-            View { kind, cx, producers: publishing.producers(), members, peers, retention, known_commit };
+        let view = View {
+            kind,
+            cx,
+            producers: publishing.producers(),
+            members,
+            peers,
+            boundaries: &retention.boundaries,
+            known_commit,
+        };
         (&mut services[kind as usize], view)
     }
 
@@ -119,12 +124,11 @@ impl<C: Clock> Batcher<C> {
         // This is the first event that no node's service has applied.
         let position = services.finish_update(&view);
         match kind {
-            Program => self.cx.service_position = position,
+            Program => self.publishing.set_service_position(position),
             Tables => {
                 let is_full = services.is_full_leader(view.cx);
-                self.cx.refusal_of_puts = services.decide_refusal_of_puts(&view);
-                // Full tables still accept a put that makes no row larger. Only that check needs the copy of the rows.
-                self.cx.full_rows.take_if(|_| !is_full);
+                let refusal = services.decide_refusal_of_puts(&view);
+                self.publishing.puts.update(refusal, is_full);
                 let late_ns = self.measure_lateness_ns().and_then(|ns| u64::try_from(ns).ok());
                 self.cx.counters.timers_late_ms.set(late_ns.unwrap_or(0) / NS_PER_MS);
             }
@@ -187,23 +191,23 @@ impl<C: Clock> Batcher<C> {
         [both, program, tables].into_iter().find(|nodes| !nodes.is_empty()).unwrap_or_default()
     }
 
-    /// The first entry that the slowest working service of any node needs.
-    pub(super) fn first_needed_by_services(&mut self) -> Option<LogIndex> {
+    pub(super) fn find_service_needs(&mut self) -> ServiceNeeds {
         let needed = ServiceKind::ALL.map(|kind| {
             let (services, view) = self.services_with_view(kind);
             services.first_needed(&view)
         });
-        needed.into_iter().flatten().min()
+        ServiceNeeds { saved: self.service_start(), running: needed.into_iter().flatten().min() }
     }
 
     /// The log must keep this entry and all later ones for the saved states.
     pub(super) fn service_start(&self) -> LogIndex {
-        let start_of = |kind| service_start(kind, self.publishing.producers(), &self.retention);
+        let start_of = |kind| service_start(kind, self.publishing.producers(), &self.retention.boundaries);
         start_of(Program).min(start_of(Tables))
     }
 
     /// Whether this node's log begins too late for a service.
     pub fn lacks_state(&self, kind: ServiceKind) -> bool {
-        service_start(kind, self.publishing.producers(), &self.retention) < self.retention.log_start().index
+        service_start(kind, self.publishing.producers(), &self.retention.boundaries)
+            < self.retention.log_start().index
     }
 }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use super::RetentionSettings;
 use crate::agent::counter_set::counter_set;
 use crate::agent::service::ServiceLimits;
 use crate::archive::ErasureLimits;
@@ -13,6 +12,7 @@ use crate::base::ids::{ClusterId, Incarnation, NodeId};
 use crate::base::settings::{BatchLimits, ElectionSettings};
 use crate::entry::MemberAddresses;
 use crate::metrics::names;
+use crate::protocol::peer::RetentionSettings;
 
 /// Limits of one turn and of what may be in flight.
 #[derive(Clone, Copy, Debug)]

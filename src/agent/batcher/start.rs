@@ -9,12 +9,16 @@
 
 use std::collections::VecDeque;
 
+use super::checkpoint::schedule::CheckpointSchedule;
 use super::context::Context;
 use super::members::halt_core;
-use super::retention::voter_settings::show_settings;
+use super::retention::Boundaries;
 use super::settings::BatcherCounters;
+use super::status::Status;
 use super::status::gauges::Gauges;
+use super::status::retention::RetentionGauges;
 use super::status::stages::FlushClock;
+use super::status::standby::StandbyGauges;
 use super::{
     Batcher, BatcherSettings, CheckpointReceiver, Configurations, DiskWatch, LeaderWatch, LeadershipTransfer,
     LogPosition, LogTail, Members, Peers, Publishing, RaftTimeouts, RecentChains, Retention, Services,
@@ -24,7 +28,7 @@ use crate::agent::rings::BatcherRings;
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::control::Control;
 use crate::base::clock::Clock;
-use crate::base::ids::{Offset, Term};
+use crate::base::ids::Term;
 use crate::base::service::ServiceKind;
 use crate::entry::{Configuration, Durability, Entry, LogStart, WholeConfiguration};
 use crate::log::{DiskProgress, SegmentStart, StoredHardState};
@@ -101,10 +105,14 @@ impl<C: Clock> Batcher<C> {
         assert_eq!(log.last().index, last, "recovery returns all entries after the applied one");
         let configurations = Configurations::new(start.configurations, start.committed_configuration);
         let peers = Peers::new(std::mem::take(&mut rings.peers), counters);
-        show_settings(&settings.retention, counters);
         let raft = Raft::new(core, start.restored);
         let committed = configurations.committed();
         publish_start(&rings, &committed, &raft, start.applied, start.log_start);
+        let mut checkpoint_schedule = CheckpointSchedule::default();
+        // A node keeps two checkpoints, and the last process may have ended before both had its last trim.
+        if start.needs_checkpoint {
+            checkpoint_schedule.request();
+        }
         Self {
             raft_timeouts: RaftTimeouts::new(settings.election, settings.seed),
             flush_clock: FlushClock::default(),
@@ -118,16 +126,15 @@ impl<C: Clock> Batcher<C> {
             ),
             peers,
             checkpoint_receiver: CheckpointReceiver::default(),
+            received_checkpoint: None,
+            checkpoint_schedule,
             backup_checkpoint: None,
             encoder: Default::default(),
             next_due_ns: None,
             window_ends: VecDeque::new(),
             write_times: start.write_times,
-            waiting_times: super::status::waiting::WaitingTimes::default(),
-            retention: Retention::recover(start.log_start, start.marks, start.needs_checkpoint),
-            archiving: super::retention::archive::ArchiveTracker::new(&committed, counters),
+            retention: Retention::new(Boundaries::new(start.log_start, start.marks), &committed),
             list_copies: Default::default(),
-            upkeep: super::upkeep::Upkeep::new(counters),
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),
             leader_watch: LeaderWatch::default(),
             was_leader: false,
@@ -138,8 +145,12 @@ impl<C: Clock> Batcher<C> {
             announcement_due_ns: None,
             transfer: LeadershipTransfer::default(),
             services: ServiceKind::ALL.map(|kind| Services::new(kind, settings.limits.service, counters)),
-            gauges: Gauges::new(counters),
-            standby_gauges: super::status::standby::StandbyGauges::new(counters),
+            status: Status {
+                gauges: Gauges::new(counters),
+                retention: RetentionGauges::new(&settings.retention, &committed, counters),
+                standbys: StandbyGauges::new(counters),
+                waiting: Default::default(),
+            },
             cx: Context {
                 raft,
                 log,
@@ -152,10 +163,6 @@ impl<C: Clock> Batcher<C> {
                 callers: super::callers::Callers::default(),
                 control,
                 announced_leader: (Term::ZERO, None),
-                service_position: Offset::ZERO,
-                refusal_of_puts: None,
-                full_rows: None,
-                newest_rules: std::sync::Arc::default(),
                 disk_space: None,
                 counters: BatcherCounters::new(counters),
                 registry: counters.clone(),
@@ -167,6 +174,7 @@ impl<C: Clock> Batcher<C> {
         self.cx.started_ns = now_ns;
         self.cx.log.start_clock(now_ns);
         self.leader_watch.start(self.cx.raft.term());
+        self.follow_newest_rules();
         self.members.show_cluster_version(&self.cx);
         self.members.pin_voters(&self.peers, &mut self.cx);
         self.members.check_contacts(&mut self.cx.raft);

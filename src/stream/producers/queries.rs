@@ -44,6 +44,15 @@ pub struct KnownProducer<'a> {
     pub idle_ns: u64,
 }
 
+impl KnownProducer<'_> {
+    /// The position of a consumer, as users see it. For a service, it includes the events applied since the last snapshot.
+    #[must_use]
+    pub fn shown_position(&self, service_position: Offset) -> Offset {
+        let stored = self.consumer.unwrap_or_default().position;
+        if self.is_service { stored.max(service_position) } else { stored }
+    }
+}
+
 /// A service, as of the applied entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoredService<'a> {

@@ -1,7 +1,5 @@
-//! Copies of the applied state and of stored entries: for this node's files, a peer that is behind or damaged, and a backup.
+//! Checkpoints: copies of the applied state for this node's files, a peer that is behind, and a backup.
 
-mod backup;
 pub(super) mod encode;
 pub(super) mod receive;
-mod repair;
-mod send;
+pub(super) mod schedule;

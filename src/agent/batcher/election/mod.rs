@@ -2,6 +2,5 @@
 
 pub(super) mod disk_watch;
 pub(super) mod leader_watch;
-mod leadership;
 pub(super) mod raft_timeouts;
 pub(super) mod transfer;

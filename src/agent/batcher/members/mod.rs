@@ -23,7 +23,6 @@ pub use self::configurations::{Configurations, Own, memberships_of, recovery_adv
 pub use self::hard_state::{Pins, halt_core};
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use self::configurations::{membership_of, missing_voters, recovery_after_rollback};
 use self::hard_state::HardStateWriter;
@@ -35,7 +34,7 @@ use crate::agent::rings::control::Fatal;
 use crate::base::address::Address;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{Incarnation, LogIndex, NodeId, StartId, Term};
-use crate::entry::{Configuration, Entry, HIDING_SINCE, Member, MemberAddresses};
+use crate::entry::{Configuration, Entry, Member, MemberAddresses};
 use crate::log::StoredHardState;
 use crate::raft::{Membership, MembershipError, Raft};
 
@@ -378,9 +377,6 @@ impl Members {
         let index = configurations.index();
         if self.is_conductor_outdated {
             let configuration = Box::new(configurations.newest().clone());
-            if configuration.cluster_version >= HIDING_SINCE {
-                cx.newest_rules = Arc::clone(&configuration.archive);
-            }
             let committed = configurations.committed().members().copied().collect();
             let id_for_clients = configurations.id_for_clients(cx.settings.cluster_id);
             cx.counters.cluster_id_low.set(id_for_clients.map_or(0, |id| id.0 as u64));

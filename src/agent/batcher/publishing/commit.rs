@@ -6,6 +6,7 @@
 //! `reply_to_clients` also records how long the batches
 //! took to commit, which decides how early the next batches are sealed.
 
+use super::acknowledge;
 use super::programs::Crashes;
 use super::states::States;
 use super::{Publishing, Waiter, Waiters, WaitingRequest};
@@ -95,7 +96,7 @@ impl<C> Publishing<C> {
     /// Replies before the committed entry at `index` is applied. The replies of other clients would need its results.
     pub fn acknowledge_publishers(&mut self, index: LogIndex, cx: &mut Context) {
         self.waiters.complete(index, |_, Waiter { connection, request }| match request {
-            WaitingRequest::Publish(run) => cx.acknowledge(connection, run),
+            WaitingRequest::Publish(run) => acknowledge(connection, run, &self.rules, cx),
             request => unreachable!("only publishers get early replies, not {request:?}"),
         });
     }
@@ -103,7 +104,7 @@ impl<C> Publishing<C> {
     /// Replies to the clients that wait for entries up to `commit`. `producers_max` is the limit of active producers.
     pub fn reply_to_clients(&mut self, commit: LogIndex, producers_max: u32, cx: &mut Context) {
         self.waiters.complete(commit, |index, Waiter { connection, request }| match request {
-            WaitingRequest::Publish(run) => cx.acknowledge(connection, run),
+            WaitingRequest::Publish(run) => acknowledge(connection, run, &self.rules, cx),
             WaitingRequest::ChangeMember(request_id) => {
                 let outcome = ChangeOutcome::Done;
                 cx.answer(connection, &ServerMessage::ChangeMemberReply { request_id, outcome });

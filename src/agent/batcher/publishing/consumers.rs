@@ -107,7 +107,7 @@ impl<C: Clock> Publishing<C> {
         let quiet_ns = cx.log.quiet_ns(cx.now_ns);
         let row = |known: KnownProducer<'_>| ConsumerRow {
             idle_ns: known.idle_ns + quiet_ns,
-            position: cx.position_of(&known),
+            position: known.shown_position(self.service_position),
             ..consumer_row(known)
         };
         let consumers = consumers.take(CONSUMERS_PAGE_MAX).map(row).collect();
@@ -225,7 +225,7 @@ impl<C: Clock> Publishing<C> {
         let PublishFrame { producer_id: id, epoch, last_sequence, ref events, received_ns, rows, .. } =
             frame.outputs;
         if rows.are_valid()
-            && let Some(Refusal { code, text }) = cx.refusal_of_rows(events).cloned()
+            && let Some(Refusal { code, text }) = self.puts.find_refusal(events).cloned()
         {
             self.programs.note_refusal(reply_to.connection, cx.now_ns);
             let is_full = code == PublishErrorCode::TablesFull;
@@ -274,7 +274,7 @@ impl<C: Clock> Publishing<C> {
     ) -> Result<(), EntryError> {
         let name = self.producers.name_of(outputs.id).unwrap_or_default();
         let dead_letters = count_dead_letters(outputs.events, consumer_of(name));
-        let blanked = (dead_letters > 0).then(|| self.blank_erased_letters(outputs.events, cx)).flatten();
+        let blanked = (dead_letters > 0).then(|| self.blank_erased_letters(outputs.events)).flatten();
         let outputs = &Outputs { events: blanked.as_deref().unwrap_or(outputs.events), ..*outputs };
         if outputs.has_rows {
             self.fence_owners(outputs.id, outputs.events, cx);

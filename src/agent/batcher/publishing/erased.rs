@@ -7,25 +7,30 @@
 use std::sync::Arc;
 
 use super::Publishing;
-use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::PublishFrame;
 use crate::archive::KeepFilter;
 use crate::base::clock::Clock;
-use crate::entry::{DEAD_LETTER_SUFFIX, RETRY_SUFFIX, checked_events};
+use crate::entry::{Configuration, DEAD_LETTER_SUFFIX, HIDING_SINCE, RETRY_SUFFIX, checked_events};
 
 impl<C: Clock> Publishing<C> {
+    pub fn follow_rules(&mut self, newest: &Configuration) {
+        if newest.cluster_version >= HIDING_SINCE {
+            self.rules = Arc::clone(&newest.archive);
+        }
+    }
+
     /// `None`: there are no erasures.
-    fn follow_erasures(&mut self, cx: &Context) -> Option<&KeepFilter> {
-        cx.newest_rules.newest_erasure()?;
-        if !Arc::ptr_eq(self.erasures.rules(), &cx.newest_rules) {
-            self.erasures = KeepFilter::new(Arc::clone(&cx.newest_rules));
+    fn follow_erasures(&mut self) -> Option<&KeepFilter> {
+        self.rules.newest_erasure()?;
+        if !Arc::ptr_eq(self.erasures.rules(), &self.rules) {
+            self.erasures = KeepFilter::new(Arc::clone(&self.rules));
         }
         Some(&self.erasures)
     }
 
     /// The outputs with blank letters in place of those of erased events. `None`: nothing is erased.
-    pub(super) fn blank_erased_letters(&mut self, outputs: &[u8], cx: &Context) -> Option<Vec<u8>> {
-        let erasures = self.follow_erasures(cx)?;
+    pub(super) fn blank_erased_letters(&mut self, outputs: &[u8]) -> Option<Vec<u8>> {
+        let erasures = self.follow_erasures()?;
         let mut blanked = Vec::with_capacity(outputs.len());
         for output in checked_events(outputs) {
             if output.topic.ends_with(DEAD_LETTER_SUFFIX) && erasures.is_letter_of_erased(&output) {
@@ -37,12 +42,12 @@ impl<C: Clock> Publishing<C> {
         Some(blanked)
     }
 
-    pub fn retries_erased_event(&mut self, frame: &PublishFrame, cx: &Context) -> bool {
+    pub fn retries_erased_event(&mut self, frame: &PublishFrame) -> bool {
         let is_erased = |erasures: &KeepFilter| {
             checked_events(&frame.events).any(|event| erasures.is_retry_of_erased(&event))
         };
-        cx.newest_rules.newest_erasure().is_some()
+        self.rules.newest_erasure().is_some()
             && self.producers.name_of(frame.producer_id).is_some_and(|name| name.ends_with(RETRY_SUFFIX))
-            && self.follow_erasures(cx).is_some_and(is_erased)
+            && self.follow_erasures().is_some_and(is_erased)
     }
 }

@@ -8,6 +8,7 @@
 //! This file adds events and used-up sequences to the open batch, and records them as uncommitted in the producers' table. It sends or
 //! queues the replies to duplicates. `refuse_frame` serves other files, for frames with or without ids.
 
+use super::acknowledge;
 use super::positions::Skip;
 use super::{Publishing, WaitingRequest, ack_run, refuse_events, release};
 use crate::agent::batcher::context::Context;
@@ -123,7 +124,7 @@ impl<C: Clock> Publishing<C> {
             index if index > applied.index => {
                 self.waiters.add(index, connection, WaitingRequest::Publish(run))
             }
-            _ => cx.acknowledge(connection, run),
+            _ => acknowledge(connection, run, &self.rules, cx),
         }
         true
     }

@@ -19,6 +19,7 @@ mod pipeline;
 mod positions;
 mod producers;
 mod programs;
+mod puts;
 mod queries;
 mod rows;
 mod service;
@@ -27,6 +28,7 @@ mod transactions;
 mod waiters;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 pub use queries::Query;
 pub use waiters::WaitingRequest;
@@ -35,6 +37,7 @@ use self::expiries::ExpiryQuery;
 use self::pipeline::Pipeline;
 use self::positions::OpenPositions;
 use self::programs::Programs;
+use self::puts::Puts;
 use self::queries::Queries;
 use self::rows::Conditions;
 use self::states::States;
@@ -45,12 +48,14 @@ use super::settings::BatcherSettings;
 use super::status::stages::BatchClock;
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, LogCommand, PublishFrame, ReplyTo, Rows};
 use crate::agent::rings::control::Fatal;
+use crate::agent::service::AckedCalls;
 use crate::archive::KeepFilter;
 use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::EVENT_BYTES_MAX;
 use crate::entry::{
-    BatchAccumulator, BatchLimits, Entry, EntryKind, EventView, ProducerRef, SealContext, next_checked,
+    ArchiveRules, BatchAccumulator, BatchLimits, Entry, EntryKind, EventView, ProducerRef, SealContext,
+    next_checked,
 };
 use crate::protocol::client::{AckKind, AckRun, ChangeOutcome, PublishErrorCode, ServerMessage};
 use crate::stream::{Admit, HashedId, Opened, Producers};
@@ -130,6 +135,11 @@ pub struct Publishing<C> {
     waiters: Waiters,
     /// The last program of each consumer, to decide whether its end counts as a failed attempt.
     programs: Programs,
+    pub puts: Puts,
+    /// The first event that no node's service has applied.
+    service_position: Offset,
+    /// The rules of the newest configuration, whose erasures apply to new dead letters. They are empty before cluster version 10.
+    rules: Arc<ArchiveRules>,
     /// For the newest rules, as of the last dead letter or retry.
     erasures: KeepFilter,
     /// The queries that wait until a quorum has confirmed this leader.
@@ -148,6 +158,17 @@ pub struct Publishing<C> {
     elected_ns: u64,
     /// The entry of a short turn, which the overlay still lacks.
     unnoted: Option<Entry>,
+}
+
+/// The events are committed. `rules` are the newest ones.
+fn acknowledge(connection: ConnectionId, run: AckRun, rules: &ArchiveRules, cx: &mut Context) {
+    cx.reply(BatcherReply::Ack { connection, run });
+    if cx.callers.is_caller(connection) && run.kind.has_reply() {
+        let applied = cx.log.applied();
+        let erasure = rules.newest_erasure().filter(|_| run.kind != AckKind::Written);
+        let erased_at = erasure.map_or(LogIndex::ZERO, |erasure| erasure.since.min(applied.index));
+        cx.callers.send(AckedCalls { connection, run, last_offset: applied.last_offset(), erased_at });
+    }
 }
 
 /// Whether this node accepts events now.
@@ -174,6 +195,9 @@ impl<C: Clock> Publishing<C> {
             opened: Vec::new(),
             waiters: Waiters::new(applied.index),
             programs: Programs::default(),
+            puts: Puts::default(),
+            service_position: Offset::ZERO,
+            rules: Arc::default(),
             erasures: KeepFilter::default(),
             queries: Queries::default(),
             conditions: Conditions::default(),
@@ -289,7 +313,7 @@ impl<C: Clock> Publishing<C> {
                     break;
                 }
                 Err(code) => {
-                    let refusal = cx.refusal_of_puts.as_ref().filter(|refusal| refusal.code == code);
+                    let refusal = self.puts.refusal().filter(|refusal| refusal.code == code);
                     let text = refusal.map(|refusal| refusal.text[..].into());
                     refuse_events(&frame, sequence, code, text, cx);
                     break;
@@ -361,7 +385,7 @@ impl<C: Clock> Publishing<C> {
             Admit::UnknownProducer => return Err(PublishErrorCode::UnknownProducer),
         };
         cx.counters.duplicates.increment();
-        cx.acknowledge(connection, run);
+        acknowledge(connection, run, &self.rules, cx);
         Ok(end)
     }
 
@@ -374,7 +398,7 @@ impl<C: Clock> Publishing<C> {
         end: usize,
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
-        if let Some(refusal) = cx.refusal_of_rows(event.encoded) {
+        if let Some(refusal) = self.puts.find_refusal(event.encoded) {
             return Err(refusal.code);
         }
         if self.obstacle_to_state(frame.producer_id, event.encoded).is_some() {
@@ -383,7 +407,7 @@ impl<C: Clock> Publishing<C> {
         self.fence_owners(frame.producer_id, event.encoded, cx);
         // While puts can be refused, each event needs its own check, so no following events are added.
         let following =
-            if cx.refusal_of_puts.is_some() { &[] } else { self.without_states(&frame.events[end..]) };
+            if self.puts.refusal().is_some() { &[] } else { self.without_states(&frame.events[end..]) };
         // Before the cluster's first row, this appends the entry that begins the tables.
         self.begin_tables(cx);
         let bytes = self.add_to_batch(frame, event, hashed, following, cx)?;

@@ -13,7 +13,7 @@ use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::service::ServiceOutputs;
 use crate::base::clock::Clock;
-use crate::base::ids::{LogIndex, ProducerId};
+use crate::base::ids::{LogIndex, Offset, ProducerId};
 use crate::base::service::ServiceKind;
 use crate::entry::{
     Comparison, LogStart, OpenProducer, StatePart, checked_events, encode_comparison, encode_open_producer,
@@ -21,6 +21,14 @@ use crate::entry::{
 };
 
 impl<C: Clock> Publishing<C> {
+    pub const fn service_position(&self) -> Offset {
+        self.service_position
+    }
+
+    pub const fn set_service_position(&mut self, position: Offset) {
+        self.service_position = position;
+    }
+
     /// Appends the entry that begins the service. Does nothing if the leader accepts no entries now.
     pub fn open_service(&mut self, name: &str, start: LogStart, cx: &mut Context) {
         let open = OpenProducer { service: Some(start), ..name.into() };

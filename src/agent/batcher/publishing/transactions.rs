@@ -91,7 +91,7 @@ impl<C: Clock> Publishing<C> {
             let run = ack_all(&frame, Offset::ZERO, AckKind::NotStored);
             self.reply_after_positions(frame.connection, WaitingRequest::Publish(run), cx);
             release(frame, cx);
-        } else if let Some(Refusal { code, text }) = cx.refusal_of_rows(&frame.events).cloned() {
+        } else if let Some(Refusal { code, text }) = self.puts.find_refusal(&frame.events).cloned() {
             Self::refuse_frame(frame, code, text, cx);
         } else if hashed.as_ref().is_some_and(|id| self.producers.find_full_pool(id).is_some()) {
             let text = self.explain_full_ids(&frame, &frame.events, cx);

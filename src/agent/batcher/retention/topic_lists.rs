@@ -5,13 +5,11 @@
 //! learner gets no vote while it copies from its leader: the operator could then remove the only node that has the lists.
 //!
 //! A node that has installed a checkpoint lacks these lists, and copies them from the newest to the oldest. The reader reads and writes the
-//! files. This file changes only [`ListCopies`]: whom this node asks, and which peers are still copying from it.
+//! files.
 
 use std::collections::BTreeMap;
 
-use crate::agent::batcher::Batcher;
-use crate::agent::rings::commands::ArchiveTask;
-use crate::base::clock::{Clock, NS_PER_S};
+use crate::base::clock::NS_PER_S;
 use crate::base::ids::{NodeId, Offset};
 use crate::entry::{CopiedList, Place};
 use crate::protocol::peer::Report;
@@ -20,7 +18,7 @@ use crate::protocol::peer::Report;
 const COPY_PAUSE_NS_MAX: u64 = NS_PER_S;
 
 #[derive(Default)]
-pub(in super::super) struct ListCopies {
+pub struct ListCopies {
     /// The end of the list that this node lacks.
     wanted: Option<Place>,
     /// The peer that was asked last.
@@ -39,6 +37,13 @@ struct Served {
     sent_ns: u64,
 }
 
+pub enum ReceivedList {
+    Unwanted,
+    /// The peer is still making the list, so the request must be repeated.
+    Unfinished,
+    Complete,
+}
+
 impl ListCopies {
     pub fn is_copying(&self, peer: NodeId, now_ns: u64) -> bool {
         let Some(served) = self.served.get(&peer) else { return false };
@@ -50,67 +55,48 @@ impl ListCopies {
     pub fn note_checkpoint(&mut self, peer: NodeId, now_ns: u64) {
         self.served.insert(peer, Served { start: None, sent_ns: now_ns });
     }
-}
 
-impl<C: Clock> Batcher<C> {
-    pub(super) fn want_list(&mut self, wanted: Option<Place>) {
-        let copies = &mut self.list_copies;
+    pub fn want(&mut self, wanted: Option<Place>, leader: Option<NodeId>) {
         // An older list continues the copy from the same peer. A new copy begins at the leader.
-        let is_continued = wanted.zip(copies.wanted).is_some_and(|(next, last)| next.index < last.index);
+        let is_continued = wanted.zip(self.wanted).is_some_and(|(next, last)| next.index < last.index);
         if !is_continued {
-            copies.source = self.cx.raft.leader();
+            self.source = leader;
         }
-        copies.wanted = wanted;
-        copies.has_progressed = true;
-        self.request_list();
+        self.wanted = wanted;
+        self.has_progressed = true;
     }
 
-    /// Asks the next connected peer if the copy has made no progress since the last call. Call this every second.
-    pub(in super::super) fn tick_list_copies(&mut self) {
-        let copies = &mut self.list_copies;
-        if copies.wanted.is_none() || std::mem::take(&mut copies.has_progressed) {
-            return;
+    /// Chooses the next of the `linked` peers, and returns true, if the copy has made no progress since the last call. Call this every
+    /// second.
+    pub fn tick(&mut self, linked: impl Iterator<Item = NodeId>) -> bool {
+        if self.wanted.is_none() || std::mem::take(&mut self.has_progressed) {
+            return false;
         }
-        let linked =
-            || self.peers.iter().filter(|peer| peer.link.is_some()).map(crate::agent::batcher::Peer::id);
-        copies.source = linked().filter(|peer| Some(*peer) > copies.source).min().or_else(|| linked().min());
-        self.request_list();
+        self.source = linked.min_by_key(|peer| (Some(*peer) <= self.source, *peer));
+        true
     }
 
-    fn request_list(&mut self) {
-        if let ListCopies { wanted: Some(end), source: Some(peer), .. } = self.list_copies {
-            self.send_report(peer, Report::FetchTopicList(end));
-        }
+    /// The request for the wanted list, and its receiver.
+    pub fn request(&self) -> Option<(NodeId, Report)> {
+        self.source.zip(self.wanted.map(Report::FetchTopicList))
     }
 
-    pub(super) fn send_list(&mut self, peer: NodeId, list: Box<CopiedList>) {
-        let served = &mut self.list_copies.served;
+    pub fn note_sent(&mut self, peer: NodeId, list: &CopiedList, now_ns: u64) {
         // A peer that can't store a list requests it for ever. So sending the same list again doesn't count as progress.
-        if list.is_unfinished() || served.get(&peer).is_none_or(|last| last.start != Some(list.start)) {
-            served.insert(peer, Served { start: Some(list.start), sent_ns: self.cx.now_ns });
+        if list.is_unfinished() || self.served.get(&peer).is_none_or(|last| last.start != Some(list.start)) {
+            self.served.insert(peer, Served { start: Some(list.start), sent_ns: now_ns });
         }
-        self.send_report(peer, Report::TopicList(list));
     }
 
-    /// Handles a peer's report about topic lists. Returns any other report to the caller.
-    pub(in super::super) fn receive_for_lists(&mut self, peer: NodeId, report: Report) -> Option<Report> {
-        let task = match report {
-            Report::FetchTopicList(end) => ArchiveTask::CopyList { peer, end },
-            Report::TopicList(list) if self.list_copies.wanted != Some(list.end) => return None,
-            Report::TopicList(list) if list.is_unfinished() => {
-                self.list_copies.source = Some(peer);
-                self.list_copies.has_progressed = true;
-                self.request_list();
-                return None;
-            }
-            Report::TopicList(list) => {
-                self.list_copies.source = Some(peer);
-                ArchiveTask::List(list)
-            }
-            _ => return Some(report),
-        };
-        // If the ring is full, a later tick repeats the request.
-        let _ = self.cx.rings.archive.sender.push(task);
-        None
+    pub fn receive(&mut self, peer: NodeId, list: &CopiedList) -> ReceivedList {
+        if self.wanted != Some(list.end) {
+            return ReceivedList::Unwanted;
+        }
+        self.source = Some(peer);
+        if !list.is_unfinished() {
+            return ReceivedList::Complete;
+        }
+        self.has_progressed = true;
+        ReceivedList::Unfinished
     }
 }

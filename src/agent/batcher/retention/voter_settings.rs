@@ -2,13 +2,11 @@
 //! settings file of one node never deletes what another one keeps.
 //!
 //! A voter that restarts must still count, but a dead one could fill the disks of the others. So an absent voter counts for 30 seconds.
-//! This file judges and describes settings, and changes only the gauges that show them. `log_start.rs` puts the settings in force.
 
 use crate::agent::batcher::peers::PeerRetention;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{NodeId, StartId};
 use crate::base::units::{duration_text, size_text};
-use crate::metrics::{Counters, names};
 use crate::protocol::peer::RetentionSettings;
 
 /// A voter counts for this long after its last message, so that nothing is deleted because it restarts.
@@ -79,15 +77,6 @@ pub fn describe_differences(voters: &[(NodeId, RetentionSettings)], in_force: &R
         }
     }
     differences.join("; ")
-}
-
-/// Shows this node's settings in `status`, which compares them between nodes. Not set: the largest number.
-pub fn show_settings(settings: &RetentionSettings, counters: &Counters) {
-    counters.register(names::RETENTION_BYTES).set(settings.bytes.unwrap_or(u64::MAX));
-    counters.register(names::RETENTION_AGE_NS).set(settings.age_ns.unwrap_or(u64::MAX));
-    counters
-        .register(names::RETENTION_SLACK_AGE_NS)
-        .set(settings.effective_slack_age_ns().unwrap_or(u64::MAX));
 }
 
 #[cfg(test)]

@@ -150,7 +150,7 @@ impl Services {
         let is_possible = view.cx.raft.is_leader()
             && self.kind == ServiceKind::Program
             && view.producers.find_service().is_none()
-            && view.retention.trim_in_progress().is_none()
+            && view.boundaries.trim_in_progress().is_none()
             && view.confirmed_commit().is_some();
         let is_free = |name: &str| view.producers.find(name).is_none();
         let waits =
@@ -241,7 +241,7 @@ impl Services {
         let first = stored.saved.next_index;
         let bytes = stored.saved.bytes;
         // The segments also show what was written before this node's start.
-        let grown_bytes = self.saves.grown_bytes.max(view.retention.bytes_from(first).saturating_sub(bytes));
+        let grown_bytes = self.saves.grown_bytes.max(view.boundaries.bytes_from(first).saturating_sub(bytes));
         let lacks_state = |(_, report): (NodeId, &ServiceReport)| {
             report.condition == ServiceCondition::LacksState && report.index > first
         };
@@ -267,7 +267,7 @@ impl Services {
             () if self.reports(view).any(is_stuck) => {
                 Some("a service has stopped, and could continue with it")
             }
-            () if view.retention.keeps_old_events(first, view.cx.log.log_time_ns(view.cx.now_ns)) => {
+            () if view.boundaries.keeps_old_events(first, view.cx.log.log_time_ns(view.cx.now_ns)) => {
                 Some("it keeps events beyond log.retention_age")
             }
             () if space.is_worth_a_save() && view.cx.now_ns >= self.saves.rest_end_ns => {

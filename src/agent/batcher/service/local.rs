@@ -295,7 +295,7 @@ impl Services {
                     continue;
                 }
                 ServiceEvent::Rows(rows) => {
-                    cx.full_rows = Some(rows);
+                    publishing.puts.set_full_rows(rows);
                     continue;
                 }
                 ServiceEvent::Saving(mut started) => {
@@ -452,7 +452,7 @@ impl Services {
             name: local.name.clone(),
             condition,
             offset,
-            index: if lacks_state { view.retention.log_start().index } else { next_index },
+            index: if lacks_state { view.boundaries.log_start().index } else { next_index },
             saver: (local.save.is_some() || local.copying_since_ns.is_some())
                 .then_some(view.cx.settings.node_id),
             request: local.save.as_ref().map_or(0, |_| local.last_request),
@@ -506,7 +506,7 @@ impl Services {
                 test_at: self.votes.test_at,
                 next_offset: stored.next_offset,
                 valid_at: same_state.map_or(producers.applied_index(), |last| last.valid_at),
-                log_start: view.retention.log_start().index,
+                log_start: view.boundaries.log_start().index,
                 leading: newest.map(|newest| announced.unwrap_or((raft.term(), newest.next_sequence))),
                 save: local.save_at.map(|first_index| SaveOrder { request: local.last_request, first_index }),
                 full_at: local.is_full_leader(view.cx).then(|| local.rings.progress.get().offset),

@@ -42,7 +42,7 @@ use self::votes::Votes;
 use super::context::Context;
 use super::members::Members;
 use super::peers::{PeerService, Peers};
-use super::retention::log_start::Retention;
+use super::retention::Boundaries;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{LocalParts, Question, ServiceLimits};
@@ -131,7 +131,7 @@ pub struct View<'a> {
     pub producers: &'a Producers,
     pub members: &'a Members,
     pub peers: &'a Peers,
-    pub retention: &'a Retention,
+    pub boundaries: &'a Boundaries,
     /// The last entry that this node knows to be committed, if it has a leader.
     pub known_commit: Option<LogIndex>,
 }
@@ -146,7 +146,7 @@ impl View<'_> {
     }
 
     fn lacks_state(&self) -> bool {
-        service_start(self.kind, self.producers, self.retention) < self.retention.log_start().index
+        service_start(self.kind, self.producers, self.boundaries) < self.boundaries.log_start().index
     }
 
     /// The last committed entry, if the current leader has confirmed it.
@@ -158,12 +158,12 @@ impl View<'_> {
 }
 
 /// The log must keep this entry and all later ones for the service.
-pub fn service_start(kind: ServiceKind, producers: &Producers, retention: &Retention) -> LogIndex {
+pub fn service_start(kind: ServiceKind, producers: &Producers, boundaries: &Boundaries) -> LogIndex {
     // The tables begin at their own entry, which no trim can pass before it is committed.
     match (producers.stored(kind), producers.find_service().filter(|_| kind == ServiceKind::Program)) {
         // The entry that opens the service isn't committed yet. That service begins at the log's start, so nothing may be trimmed.
         (stored, Some(newest)) if stored.is_none_or(|stored| stored.id != newest.id) => {
-            retention.log_start().index
+            boundaries.log_start().index
         }
         // Without a service, the highest index sets no bound.
         (stored, _) => stored.map_or(LogIndex(COUNTER_MAX), |stored| stored.saved.next_index),

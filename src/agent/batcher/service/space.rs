@@ -47,11 +47,11 @@ impl Services {
 
 impl Space {
     pub fn measure(own: LogClaim, other: Option<LogClaim>, view: &View<'_>) -> Self {
-        let View { cx, peers, members, retention, .. } = *view;
+        let View { cx, peers, members, boundaries, .. } = *view;
         let voters =
             peers.iter().filter(|peer| cx.raft.membership().is_voter(peer.id()) && members.is_linked(peer));
         let disks = voters.map(|peer| peer.disk_space).chain([cx.disk_space]).collect();
-        let freed_bytes = retention.count_unneeded_bytes(own.first, cx.log.log_time_ns(cx.now_ns));
+        let freed_bytes = boundaries.count_unneeded_bytes(own.first, cx.log.log_time_ns(cx.now_ns));
         Self { own, other, freed_bytes, disks }
     }
 

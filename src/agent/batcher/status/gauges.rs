@@ -1,19 +1,17 @@
 //! What operators watch: values for `tercet status` and `/metrics` that no other agent or counter has.
 //!
-//! Other threads can't read the batcher's state, so it is copied into counters, usually every 10 ms. The same schedule starts the work of
-//! each second: the reports to the peers, and the ticks of the archive and of the topic lists. This file also remembers the leader's
-//! commit index, from which other parts learn whether this node has caught up.
-//!
-//! Each update also decides whether publishers wait for disk space, and notifies the dispatcher of a member that doesn't support workers.
-//! The round trips of heartbeats are measured here, and stored in `peers/`.
+//! Other threads can't read the batcher's state, so it is copied into counters, usually every 10 ms.
+//! This file also remembers the leader's commit index, from which other parts learn whether this node has caught up.
 
-use crate::agent::batcher::{Batcher, Peer};
+use super::lag::View;
+use crate::agent::batcher::context::Context;
+use crate::agent::batcher::peers::Peer;
 use crate::agent::counter_set::counter_set;
 use crate::agent::rings::commands::DialError;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Term};
 use crate::metrics::{ConsumerGauges, Counters, names};
-use crate::protocol::peer::{DiskSpace, Report};
+use crate::protocol::peer::DiskSpace;
 use crate::raft::Message;
 
 /// The gauges change at most this often. Heartbeats keep them from being much older.
@@ -118,59 +116,49 @@ impl Gauges {
     }
 
     /// How long ago the heartbeat was sent to which `message` replies. `None` for other messages and older heartbeats.
-    fn round_trip_ns(&self, message: &Message, now_ns: u64) -> Option<u64> {
+    pub fn round_trip_ns(&self, message: &Message, now_ns: u64) -> Option<u64> {
         let SentHeartbeat { term, round, sent_ns } = self.heartbeat;
         let is_reply = matches!(*message, Message::HeartbeatReply { term: in_term, round: to, .. }
             if (in_term, to) == (term, round) && round > 0);
         is_reply.then(|| now_ns.saturating_sub(sent_ns))
     }
-}
 
-impl<C: Clock> Batcher<C> {
-    pub(in super::super) fn note_received(&mut self, slot: usize, message: &Message) {
+    pub const fn note_received(&mut self, message: &Message) {
         if let Message::Append { term, commit, .. } = *message {
-            self.gauges.leader_commit = (term, commit);
-        }
-        if let Some(round_trip_ns) = self.gauges.round_trip_ns(message, self.cx.now_ns) {
-            self.peers.note_round_trip(slot, round_trip_ns);
+            self.leader_commit = (term, commit);
         }
     }
 
-    /// Sends this node's clock, its retention settings, its disk space and whether it has subscribers to all peers.
-    fn send_periodic_reports(&mut self) {
-        let unix_ns = self.publishing.clock().unix_ns();
-        self.cx.disk_space = read_disk_space(&self.cx.registry);
-        for slot in 0..self.peers.len() {
-            self.peers.report(slot, Report::ClockTime { unix_ns }, &self.cx);
-            self.send_retention(slot);
-            self.send_standby_report(slot);
-            self.send_disk_space(slot);
-            // This makes the next turn repeat the report about subscribers.
-            self.peers.forget_report(slot);
+    /// The commit index of the current leader, if it has sent one.
+    pub fn known_commit(&self, cx: &Context) -> Option<LogIndex> {
+        let raft = &cx.raft;
+        match self.leader_commit {
+            _ if raft.is_leader() => Some(cx.log.applied().index),
+            (term, commit) if term == raft.term() && raft.leader().is_some() => Some(commit),
+            _ => None,
         }
     }
 
-    pub(in super::super) fn update_gauges(&mut self) {
-        if self.cx.now_ns >= self.gauges.next_update_ns {
-            self.update_gauges_now();
-            if self.cx.now_ns >= self.gauges.next_clock_ns {
-                self.gauges.next_clock_ns = self.cx.now_ns + CLOCK_EVERY_NS;
-                self.send_periodic_reports();
-                self.tick_archive();
-                self.tick_list_copies();
-                self.update_consumer_gauges();
-            }
-        }
+    pub const fn is_update_due(&self, now_ns: u64) -> bool {
+        now_ns >= self.next_update_ns
     }
 
-    fn update_consumer_gauges(&mut self) {
-        if self.cx.raft.is_leader() && self.cx.now_ns < self.gauges.next_consumers_ns {
-            return;
+    /// Whether the work of each second is due. It then counts as done.
+    pub const fn start_second(&mut self, now_ns: u64) -> bool {
+        let is_due = now_ns >= self.next_clock_ns;
+        if is_due {
+            self.next_clock_ns = now_ns + CLOCK_EVERY_NS;
         }
-        let mut late = self.find_late_consumers();
-        self.add_waiting_times(&mut late);
-        self.gauges.next_consumers_ns = self.cx.now_ns + late.len() as u64 * NS_PER_S / CONSUMERS_PER_S;
-        let counters = &self.gauges.counters;
+        is_due
+    }
+
+    pub fn are_consumers_due(&self, cx: &Context) -> bool {
+        !cx.raft.is_leader() || cx.now_ns >= self.next_consumers_ns
+    }
+
+    pub fn show_consumers(&mut self, late: Vec<ConsumerGauges>, cx: &Context) {
+        self.next_consumers_ns = cx.now_ns + late.len() as u64 * NS_PER_S / CONSUMERS_PER_S;
+        let counters = &self.counters;
         let count = |is_counted: fn(&&ConsumerGauges) -> bool| late.iter().filter(is_counted).count() as u64;
         counters.consumer_behind_ms.set(late.iter().map(|consumer| consumer.behind_ms).max().unwrap_or(0));
         counters
@@ -178,92 +166,76 @@ impl<C: Clock> Batcher<C> {
             .set(late.iter().map(|consumer| consumer.attempts).max().unwrap_or(0).into());
         counters.consumers_failing.set(count(|consumer| consumer.attempts >= FAILING_ATTEMPTS));
         counters.consumers_deleted_unread.set(count(|consumer| consumer.deleted_unread > 0));
-        self.cx.registry.set_consumers(late);
+        cx.registry.set_consumers(late);
     }
 
-    /// The commit index of the current leader, if it has sent one.
-    pub(in super::super) fn known_commit(&self) -> Option<LogIndex> {
-        let raft = &self.cx.raft;
-        match self.gauges.leader_commit {
-            _ if raft.is_leader() => Some(self.cx.log.applied().index),
-            (term, commit) if term == raft.term() && raft.leader().is_some() => Some(commit),
-            _ => None,
-        }
-    }
-
-    /// Sets the gauges. It also decides whether publishers wait for disk space.
-    pub(in super::super) fn update_gauges_now(&mut self) {
-        self.gauges.next_update_ns = self.cx.now_ns + UPDATE_EVERY_NS;
-        self.check_disks_of_voters();
-        let term = self.cx.raft.term();
-        let leader = self.cx.raft.leader();
-        let applied = self.cx.log.applied().index;
-        let missing = self.known_commit().map(|commit| commit.0.saturating_sub(applied.0));
-        let is_leader = self.cx.raft.is_leader();
-        let gauges = &mut self.gauges;
+    pub fn update(&mut self, is_disk_stalled: bool, view: &View<'_>) {
+        self.next_update_ns = view.cx.now_ns + UPDATE_EVERY_NS;
+        let term = view.cx.raft.term();
+        let leader = view.cx.raft.leader();
+        let applied = view.cx.log.applied().index;
+        let missing = self.known_commit(view.cx).map(|commit| commit.0.saturating_sub(applied.0));
+        let is_leader = view.cx.raft.is_leader();
         // Without a leader, or before its first append, the lag is unknown. The last value then stays.
-        gauges.is_caught_up = missing.map_or(gauges.is_caught_up, |missing| missing <= LAG_ENTRIES_MAX);
-        gauges.leaderless_since_ns =
-            if leader.is_some() { None } else { gauges.leaderless_since_ns.or(Some(self.cx.now_ns)) };
-        let leaderless_ns = gauges.leaderless_since_ns.map_or(0, |since_ns| self.cx.now_ns - since_ns);
+        self.is_caught_up = missing.map_or(self.is_caught_up, |missing| missing <= LAG_ENTRIES_MAX);
+        self.leaderless_since_ns =
+            if leader.is_some() { None } else { self.leaderless_since_ns.or(Some(view.cx.now_ns)) };
+        let leaderless_ns = self.leaderless_since_ns.map_or(0, |since_ns| view.cx.now_ns - since_ns);
 
-        let counters = &gauges.counters;
+        let counters = &self.counters;
         counters.term.set(term.0);
         counters.leader_id.set(leader.map_or(0, |leader| leader.0.into()));
         counters.is_leader.set(is_leader.into());
         counters.leaderless_ms.set(leaderless_ns / NS_PER_MS);
-        counters.election_timeout_us.set(self.cx.settings.election.election_timeout_ns() / 1_000);
+        counters.election_timeout_us.set(view.cx.settings.election.election_timeout_ns() / 1_000);
         counters.commit_index.set(applied.0);
         counters.missing_entries.set(missing.unwrap_or(0));
-        counters.is_caught_up.set(gauges.is_caught_up.into());
-        counters.is_disk_stalled.set(self.disk_watch.is_stalled().into());
-        let active_max = self.publishing.producers().active_max();
-        let names_max = self.publishing.producers().names_max();
-        counters.producers.set(self.publishing.producers().count() as u64);
-        counters.producers_active.set(self.publishing.producers().active_count() as u64);
-        let dispensable = self.publishing.producers().dispensable_counts();
+        counters.is_caught_up.set(self.is_caught_up.into());
+        counters.is_disk_stalled.set(is_disk_stalled.into());
+        let active_max = view.producers.active_max();
+        let names_max = view.producers.names_max();
+        counters.producers.set(view.producers.count() as u64);
+        counters.producers_active.set(view.producers.active_count() as u64);
+        let dispensable = view.producers.dispensable_counts();
         counters.producers_unused.set(dispensable.active as u64);
         counters.producers_unneeded.set(dispensable.expired as u64);
         counters.producers_max.set(active_max.into());
         counters.producers_names_max.set(names_max.into());
-        counters.clients.set(self.cx.rings.clients.open() as u64);
-        counters.clients_previous_protocol.set(self.cx.rings.clients.with_previous_protocol() as u64);
-        counters.clients_shared_memory.set(self.cx.rings.clients.in_shared_memory() as u64);
+        counters.clients.set(view.cx.rings.clients.open() as u64);
+        counters.clients_previous_protocol.set(view.cx.rings.clients.with_previous_protocol() as u64);
+        counters.clients_shared_memory.set(view.cx.rings.clients.in_shared_memory() as u64);
         counters.updates.increment();
-        self.update_id_gauges();
-        self.update_standby_gauges();
-        (0..self.peers.len()).for_each(|slot| self.update_peer_gauges(slot));
+        self.update_ids(view);
+        view.peers.iter().for_each(|peer| update_peer_gauges(peer, view));
     }
 
-    pub(in super::super) fn update_id_gauges(&self) {
-        let usage = self.publishing.producers().id_usage();
+    pub fn update_ids(&self, view: &View<'_>) {
+        let usage = view.producers.id_usage();
         // Zero means that no id was forgotten, so the age is rounded up.
-        let age_ms = |at_ns| self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(at_ns) / NS_PER_MS + 1;
-        self.gauges.counters.ids.set(usage.count() as u64);
-        self.gauges.counters.ids_used_percent.set(usage.used_percent());
-        self.gauges.counters.ids_max.set(self.publishing.producers().ids_max().into());
-        self.gauges.counters.ids_remembered_ms.set(usage.newest_forgotten_ns().map_or(0, age_ms));
-    }
-
-    fn update_peer_gauges(&self, slot: usize) {
-        let Peer { gauges, last_message_ns, linked_ns, dial_error, .. } = &self.peers[slot];
-        let id = self.peers[slot].id();
-        gauges.is_member.set(self.cx.raft.membership().contains(id).into());
-        gauges.dial_error.set(dial_error.map_or(0, DialError::code));
-        let silent_ns = self.cx.now_ns.saturating_sub(*last_message_ns.max(linked_ns));
-        let is_connected = self.members.is_linked(&self.peers[slot]) && silent_ns < SILENCE_NS_MAX;
-        gauges.is_connected.set(is_connected.into());
-        // Until a peer answers a new leader, nobody knows what it has.
-        let progress =
-            self.cx.raft.progress(id).filter(|peer| is_connected && peer.matched() > LogIndex::ZERO);
-        let lag =
-            progress.map_or(0, |progress| self.cx.log.last().index.0.saturating_sub(progress.stable().0));
-        gauges.lag_entries.set(lag);
+        let age_ms = |at_ns| view.cx.log.log_time_ns(view.cx.now_ns).saturating_sub(at_ns) / NS_PER_MS + 1;
+        self.counters.ids.set(usage.count() as u64);
+        self.counters.ids_used_percent.set(usage.used_percent());
+        self.counters.ids_max.set(view.producers.ids_max().into());
+        self.counters.ids_remembered_ms.set(usage.newest_forgotten_ns().map_or(0, age_ms));
     }
 }
 
+fn update_peer_gauges(peer: &Peer, view: &View<'_>) {
+    let Peer { gauges, last_message_ns, linked_ns, dial_error, .. } = peer;
+    let id = peer.id();
+    gauges.is_member.set(view.cx.raft.membership().contains(id).into());
+    gauges.dial_error.set(dial_error.map_or(0, DialError::code));
+    let silent_ns = view.cx.now_ns.saturating_sub(*last_message_ns.max(linked_ns));
+    let is_connected = view.members.is_linked(peer) && silent_ns < SILENCE_NS_MAX;
+    gauges.is_connected.set(is_connected.into());
+    // Until a peer answers a new leader, nobody knows what it has.
+    let progress = view.cx.raft.progress(id).filter(|peer| is_connected && peer.matched() > LogIndex::ZERO);
+    let lag = progress.map_or(0, |progress| view.cx.log.last().index.0.saturating_sub(progress.stable().0));
+    gauges.lag_entries.set(lag);
+}
+
 /// Reads the free space from the counters, in whole segments. The supervisor measures the disk, because that call can hang.
-fn read_disk_space(counters: &Counters) -> Option<DiskSpace> {
+pub fn read_disk_space(counters: &Counters) -> Option<DiskSpace> {
     counters.value(names::DISK_SIZE_BYTES).filter(|bytes| *bytes > 0)?;
     let segment_bytes = counters.value(names::SEGMENT_BYTES)?;
     let new = counters.value(names::DISK_FREE_BYTES)?.checked_div(segment_bytes)?;

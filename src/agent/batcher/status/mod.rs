@@ -1,8 +1,17 @@
-//! Figures and answers about the log for operators and clients: gauges, the stages of latency, the lag of standby nodes and consumers, and
-//! the event at a given time. Only `write_times.rs` appends an entry: a no-op that ends a time window.
+//! Figures about the log for operators and clients: gauges, the stages of latency, and the lag of standby nodes and consumers. This part
+//! only reads the others, through a `View`.
 
 pub(super) mod gauges;
+pub(super) mod lag;
+pub(super) mod retention;
 pub(super) mod stages;
 pub(super) mod standby;
 pub(super) mod waiting;
 pub(super) mod write_times;
+
+pub struct Status {
+    pub gauges: gauges::Gauges,
+    pub retention: retention::RetentionGauges,
+    pub standbys: standby::StandbyGauges,
+    pub waiting: waiting::WaitingTimes,
+}

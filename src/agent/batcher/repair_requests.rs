@@ -4,7 +4,7 @@
 //! absent, damaged or trimmed, or the node is unsure. This file queues the reads and the answers, and sets the peer's
 //! `is_reading_for_repair`. It never changes the log.
 
-use crate::agent::batcher::Batcher;
+use super::Batcher;
 use crate::agent::repair::{ANSWER_BYTES, clip_answer};
 use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, SenderCommand};
 use crate::base::clock::Clock;
@@ -15,7 +15,7 @@ use crate::protocol::peer::{CopyState, RepairMessage};
 
 impl<C: Clock> Batcher<C> {
     /// Handles a peer's request for entries. Ignores replies, because they belong to this node's own repair, which is over.
-    pub(in super::super) fn receive_repair_message(&mut self, slot: usize, message: RepairMessage) {
+    pub(super) fn receive_repair_message(&mut self, slot: usize, message: RepairMessage) {
         let RepairMessage::Fetch { question, first, last } = message else { return };
         if self.peers[slot].is_reading_for_repair {
             // The peer will retry.
@@ -39,7 +39,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The reader has fetched entries for a peer's repair, or cannot read them.
-    pub(in super::super) fn forward_for_repair(
+    pub(super) fn forward_for_repair(
         &mut self,
         slot: usize,
         reply: CatchUpReply,

@@ -3,8 +3,6 @@
 //! Each node with rules has a [reserve](crate::log::ReservePlan). A node that can't keep all of it is *short*, and reports a full disk
 //! while its log still has space. Unless a majority has its whole reserve, the leader takes no events. So it keeps leading, and can commit
 //! a change of the rules. Then each archive borrows the reserve, to write its files again without the removed events.
-//!
-//! This file touches no disk. It changes only [`Space`], and returns a plan that the log writer carries out.
 
 use crate::base::clock::NS_PER_S;
 use crate::log::{Borrower, DiskErrorKind, ReservePlan};

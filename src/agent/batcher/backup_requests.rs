@@ -1,9 +1,9 @@
 //! Copies of the log and of the state for `tercet backup`. Every node makes them, in any role.
 //!
 //! The client requests one piece after the other. It gets only committed entries, which the reader fetches from the files. A request for
-//! the checkpoint can start the encoder (`encode.rs`). The result stays in `backup_checkpoint`, so that all its pieces belong together.
+//! the checkpoint can start the encoder (`checkpoint/encode.rs`). The result stays in `backup_checkpoint`, so that all its pieces belong together.
 
-use crate::agent::batcher::Batcher;
+use super::Batcher;
 use crate::agent::repair::clip_answer;
 use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, ReplyTo};
 use crate::base::clock::Clock;
@@ -14,13 +14,7 @@ use crate::protocol::client::{COPY_BYTES_MAX, CopyKind, RequestErrorCode, Server
 use crate::protocol::frame::Protocol;
 
 impl<C: Clock> Batcher<C> {
-    pub(in super::super) fn copy(
-        &mut self,
-        reply_to: ReplyTo,
-        protocol: Protocol,
-        what: CopyKind,
-        from: u64,
-    ) {
+    pub(super) fn copy(&mut self, reply_to: ReplyTo, protocol: Protocol, what: CopyKind, from: u64) {
         // The client checks each entry, and would report one of a newer format as damage.
         let version = self.members.configurations().newest().cluster_version;
         if protocol.cluster_version() < version {
@@ -52,7 +46,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    pub(in super::super) fn forward_for_backup(&mut self, reply_to: ReplyTo, reply: CatchUpReply) {
+    pub(super) fn forward_for_backup(&mut self, reply_to: ReplyTo, reply: CatchUpReply) {
         match reply.entries {
             Ok(mut entries) => {
                 if !entries.is_empty() {

@@ -3,13 +3,12 @@
 //! A consumer's program reads through a plain subscription, which doesn't know the consumer. So the leader stores what the consumer
 //! passes, and the program asks for that when it meets a missing event.
 //!
-//! To *pass* missing events means to skip them without an error. This file changes no state.
+//! To *pass* missing events means to skip them without an error.
 
-use crate::agent::batcher::Batcher;
-use crate::base::clock::Clock;
+use super::Retention;
 use crate::base::ids::Offset;
 use crate::entry::{NEVER, Passing, Span, partition_name, partitions_in};
-use crate::stream::ConsumerState;
+use crate::stream::{ConsumerState, Producers};
 
 /// The missing events that one subscription may skip for all these consumers. None of them reads the events before its own position.
 fn join_passings(consumers: &[ConsumerState]) -> Passing {
@@ -21,28 +20,38 @@ fn join_passings(consumers: &[ConsumerState]) -> Passing {
     before.zip(rules_index).map_or(Passing::NONE, |(before, rules_index)| Passing { before, rules_index })
 }
 
-impl<C: Clock> Batcher<C> {
+pub struct Readers<'a> {
+    retention: &'a Retention,
+    producers: &'a Producers,
+}
+
+impl Retention {
+    pub const fn readers<'a>(&'a self, producers: &'a Producers) -> Readers<'a> {
+        Readers { retention: self, producers }
+    }
+}
+
+impl<'a> Readers<'a> {
     /// The filter with which a consumer reads the archive. If none is stored, that is all topics. `None`: it reads only the log.
-    pub(super) fn archive_filter_of(&self, consumer: &str) -> Option<&str> {
-        let producers = self.publishing.producers();
+    pub fn find_filter(&self, consumer: &str) -> Option<&'a str> {
+        let producers = self.producers;
         let known = producers.find(consumer).filter(|known| !known.is_service)?;
         Some(producers.filter_of(known.id).unwrap_or(""))
     }
 
     /// The first offset from this one on at which a consumer can read the archive without passing anything, or [`NEVER`].
-    pub(super) fn archive_start_for(&self, consumer: &str, offset: Offset) -> Offset {
-        self.archive_filter_of(consumer)
-            .map_or(NEVER, |filter| self.archiving.rules.find_start(filter, offset))
+    fn archive_start_for(&self, consumer: &str, offset: Offset) -> Offset {
+        self.find_filter(consumer).map_or(NEVER, |filter| self.retention.rules().find_start(filter, offset))
     }
 
-    pub(in super::super::super) fn is_archived_for(&self, consumer: &str, position: Offset) -> bool {
+    pub fn is_archived_for(&self, consumer: &str, position: Offset) -> bool {
         self.archive_start_for(consumer, position) == position
     }
 
     /// The missing events that a consumer may skip. For a shared consumer, `partitions` selects the partitions, with one bit for each. If
     /// `consumer` names a plain consumer or a single partition, the mask is ignored, and can be 0.
-    pub(in super::super::super) fn passing_of(&self, consumer: &str, partitions: u64) -> Passing {
-        let find = |name: &str| self.publishing.producers().find(name)?.consumer;
+    pub fn passing_of(&self, consumer: &str, partitions: u64) -> Passing {
+        let find = |name: &str| self.producers.find(name)?.consumer;
         if let Some(state) = find(consumer) {
             return state.passing;
         }
@@ -51,15 +60,17 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// How many events a consumer at this position can't read any more. Those that it passes don't count.
-    pub(in super::super::super) fn count_deleted_unread(&self, consumer: &str, position: Offset) -> u64 {
+    pub fn count_deleted_unread(&self, consumer: &str, position: Offset) -> u64 {
         let log_start = self.retention.log_start().offset;
         if position >= log_start {
             return 0;
         }
         let passing = self.passing_of(consumer, 0);
-        let filter = self.archive_filter_of(consumer).unwrap_or("");
-        let stop = self.archiving.rules.passable_span(filter, position, passing).next;
-        self.history().count_events(Span::new(stop, self.archive_start_for(consumer, stop).min(log_start)))
+        let filter = self.find_filter(consumer).unwrap_or("");
+        let stop = self.retention.rules().passable_span(filter, position, passing).next;
+        self.retention
+            .history()
+            .count_events(Span::new(stop, self.archive_start_for(consumer, stop).min(log_start)))
     }
 }
 

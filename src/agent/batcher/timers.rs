@@ -14,9 +14,9 @@
 //! If an election loses that entry, the row still exists, and the next leader finds it. If the entry is committed, the row is gone.
 //! The tables can't write the delete themselves: they lag behind the log, so they could delete a lock that was just renewed.
 
-use crate::agent::batcher::context::Refusal;
-use crate::agent::batcher::peers::PeerClock;
-use crate::agent::batcher::{Batcher, Peer};
+use super::context::Refusal;
+use super::peers::PeerClock;
+use super::{Batcher, Peer};
 use crate::agent::rings::commands::{PublishFrame, Rows};
 use crate::agent::service::Question;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
@@ -65,7 +65,7 @@ impl<C: Clock> Batcher<C> {
 
     /// Fires the timers of the tables' last answer, then asks again or sets the next deadline. Call this before the requests of publishers,
     /// which could take all capacity.
-    pub(in super::super) fn expire_rows(&mut self) -> usize {
+    pub(super) fn expire_rows(&mut self) -> usize {
         self.next_due_ns = None;
         let first_due = self.first_due();
         if first_due == ClockTimes::NONE && !self.publishing.awaits_due_rows() {
@@ -113,7 +113,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Whether the log needs an entry that only moves its time on.
-    pub(in super::super) fn needs_time_for_rows(&self) -> bool {
+    pub(super) fn needs_time_for_rows(&self) -> bool {
         let quiet_ns = self.cx.log.quiet_ns(self.cx.now_ns);
         // A peer that has connected since the last entry may have restarted. It then knows only that entry's time, and needs a newer entry.
         let is_new = |peer: &Peer| peer.link.is_some() && peer.linked_ns + quiet_ns > self.cx.now_ns;
@@ -123,10 +123,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Why this leader refuses the due times of a frame.
-    pub(in super::super) fn obstacle_to_times(
-        &mut self,
-        frame: &PublishFrame,
-    ) -> Option<Refusal<RequestErrorCode>> {
+    pub(super) fn obstacle_to_times(&mut self, frame: &PublishFrame) -> Option<Refusal<RequestErrorCode>> {
         if frame.rows != Rows::Timed || !self.cx.raft.is_leader() {
             return None;
         }

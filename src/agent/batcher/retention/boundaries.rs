@@ -1,4 +1,4 @@
-//! Retention: where the log starts, and when the leader trims it.
+//! Where the log starts, and where the settings let it start.
 //!
 //! The leader may trim the log where a segment begins: before such a boundary only whole segments are removed. It waits for
 //! members and consumers that are behind, until that exceeds the slack of size or of age. A trim is an entry of the log, so all nodes start
@@ -9,19 +9,12 @@
 //!
 //! A *boundary* is the start of a segment. The *slack* is how much more than its limits the log may keep for readers that are behind. Without
 //! that bound, one stopped consumer would fill all disks.
-//!
-//! The batcher appends the trims and no-ops. `apply_trim` moves the log's start in [`Retention`], in the Raft core, and for the other
-//! agents. The log writer removes the files later. This file also updates the schedule of checkpoints, and sends the age limit of segments
-//! to the log writer.
 
 use std::collections::VecDeque;
 use std::fmt;
 
-use super::checkpoint_schedule::CheckpointSchedule;
 use super::voter_settings::describe_differences;
-use crate::agent::batcher::context::Context;
 use crate::agent::batcher::log_tail::LogTail;
-use crate::agent::rings::commands::LogCommand;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::units::{duration_text, size_text};
@@ -58,7 +51,7 @@ impl fmt::Display for Excess {
 
 /// A boundary before which the settings keep nothing.
 struct ExpiredBoundary {
-    /// The boundary's position in [`Retention::boundaries`].
+    /// The boundary's position in [`Boundaries::boundaries`].
     at: usize,
     reason: Excess,
 }
@@ -72,15 +65,13 @@ struct PendingTrim {
 
 /// Where the log starts, and where it could start.
 #[derive(Debug)]
-pub struct Retention {
+pub struct Boundaries {
     /// The first entry and offset that the applied trims have kept.
     log_start: LogStart,
     /// Where segments begin after the log's start, ascending.
     boundaries: VecDeque<SegmentStart>,
     /// The largest settings among the voters. While those of a voter are missing, this is the default, which keeps everything.
     in_force: RetentionSettings,
-    /// The age at which the log writer ends a segment.
-    segment_age_ns: Option<u64>,
     /// There are rules for kept topics. So a trim waits until most nodes have ended their segments, and archived them.
     has_archive: bool,
     /// How the settings of the nodes differ, as last logged.
@@ -88,42 +79,28 @@ pub struct Retention {
     pending_trim: Option<PendingTrim>,
     /// When the settings and the next trim are checked again. Zero: in the next turn.
     next_check_ns: u64,
-    pub checkpoints: CheckpointSchedule,
 }
 
-impl Retention {
-    fn new(log_start: LogStart, boundaries: Vec<SegmentStart>) -> Self {
+impl Boundaries {
+    pub fn new(log_start: LogStart, boundaries: Vec<SegmentStart>) -> Self {
         let mut retention = Self {
             log_start,
             boundaries: boundaries.into(),
             in_force: RetentionSettings::default(),
-            segment_age_ns: None,
             has_archive: false,
             differences: String::new(),
             pending_trim: None,
             next_check_ns: 0,
-            checkpoints: CheckpointSchedule::default(),
         };
         retention.drop_old_boundaries();
-        retention
-    }
-
-    /// Continues after a start. A node keeps two checkpoints, and `needs_checkpoint` requests one, because the last process may have ended
-    /// before both had its last trim.
-    pub fn recover(log_start: LogStart, boundaries: Vec<SegmentStart>, needs_checkpoint: bool) -> Self {
-        let mut retention = Self::new(log_start, boundaries);
-        if needs_checkpoint {
-            retention.checkpoints.request();
-        }
         retention
     }
 
     /// A checkpoint has replaced the log.
     pub fn restart(&mut self, log_start: LogStart) {
         let differences = std::mem::take(&mut self.differences);
-        let Self { in_force, segment_age_ns, has_archive, .. } = *self;
-        *self =
-            Self { in_force, segment_age_ns, has_archive, differences, ..Self::new(log_start, Vec::new()) };
+        let Self { in_force, has_archive, .. } = *self;
+        *self = Self { in_force, has_archive, differences, ..Self::new(log_start, Vec::new()) };
     }
 
     pub const fn log_start(&self) -> LogStart {
@@ -138,14 +115,13 @@ impl Retention {
         {}
     }
 
-    /// Records a segment that the log writer has begun. Marks at or after its start are of truncated entries, and are dropped.
+    /// Records a segment that the log writer has begun. Boundaries at or after its start are of truncated entries, and are dropped.
     pub fn add_segment(&mut self, boundary: SegmentStart) {
         while self.boundaries.pop_back_if(|last| last.log_start.index >= boundary.log_start.index).is_some() {
         }
         self.boundaries.push_back(boundary);
         // The boundary may be of a log that a checkpoint has replaced.
         self.drop_old_boundaries();
-        self.checkpoints.note_segment();
         self.next_check_ns = 0;
     }
 
@@ -168,7 +144,6 @@ impl Retention {
         }
         self.log_start = log_start;
         self.drop_old_boundaries();
-        self.checkpoints.note_trim();
         true
     }
 
@@ -212,7 +187,7 @@ impl Retention {
     /// The age at which the log writer ends a segment: normally the retention age. If events stay for more than four times that age, trims
     /// don't work, and more segments would only cost space. Then no segment ends by age. An archive needs ended segments, so with one the
     /// limit only grows, to half the age of the oldest events.
-    fn segment_age_limit_ns(&self, log_time_ns: u64) -> Option<u64> {
+    pub(super) fn segment_age_limit_ns(&self, log_time_ns: u64) -> Option<u64> {
         let keep_ns = self.in_force.age_ns?;
         let oldest =
             self.boundaries.iter().find(|boundary| boundary.log_start.offset > self.log_start.offset);
@@ -268,20 +243,13 @@ impl Retention {
     }
 
     /// Puts the largest settings of `voters` in force. While those of a voter are expected, everything is kept.
-    pub fn update_settings(
+    pub(super) fn update_settings(
         &mut self,
         voters: Option<Vec<(NodeId, RetentionSettings)>>,
         is_leader: bool,
-        log_time_ns: u64,
-        cx: &mut Context,
     ) {
         let all = voters.iter().flatten().map(|(_, settings)| *settings);
         self.in_force = all.reduce(RetentionSettings::max).unwrap_or_default();
-        let segment_age_ns = self.segment_age_limit_ns(log_time_ns);
-        if segment_age_ns != self.segment_age_ns {
-            self.segment_age_ns = segment_age_ns;
-            cx.send_to_writer(LogCommand::LimitSegmentAge(segment_age_ns));
-        }
         let Some(voters) = voters.filter(|_| is_leader) else { return };
         let differences = describe_differences(&voters, &self.in_force);
         if differences != self.differences {
@@ -374,20 +342,17 @@ impl Retention {
         self.pending_trim.map(|trim| trim.index)
     }
 
-    /// The trim entry at `index` is committed.
-    pub fn apply_trim(&mut self, index: LogIndex, log_start: LogStart, cx: &mut Context) {
+    /// The trim entry at `index` is committed. False: the log starts there already.
+    pub fn apply_trim(&mut self, index: LogIndex, log_start: LogStart) -> bool {
         let before = self.log_start.offset;
         let own = self.pending_trim.filter(|trim| trim.index == index);
-        if !self.trim(index, log_start) {
-            return;
-        }
-        cx.raft.log_trimmed(log_start.index.prev());
-        cx.rings.commit_tail.set_log_start(log_start.offset.0);
-        if log_start.offset > before {
+        let has_moved = self.trim(index, log_start);
+        if has_moved && log_start.offset > before {
             let reason = own
                 .map_or_else(|| "the leader's log has the reason".to_owned(), |trim| trim.reason.to_string());
             tracing::info!("deleted the events {before} to {}: {reason}", log_start.offset.prev());
         }
+        has_moved
     }
 
     /// Where the log of a peer starts after a checkpoint. The peer gets the entries that the settings keep, the slack for `needed`, and all
@@ -412,25 +377,25 @@ impl Retention {
 
 #[cfg(test)]
 mod tests {
-    use super::{Excess, Retention};
+    use super::{Boundaries, Excess};
     use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
     use crate::entry::LogStart;
     use crate::log::SegmentStart;
     use crate::protocol::peer::RetentionSettings;
 
     /// Segments of 10 entries and 100 bytes, one every 5 ns: the boundaries are at 11, 21, ...
-    fn retention(segments: u64) -> Retention {
+    fn retention(segments: u64) -> Boundaries {
         let boundary = |at: u64| SegmentStart {
             log_start: LogStart { index: LogIndex(10 * at + 1), offset: Offset(10 * at + 1) },
             bytes_before: 100,
             log_time_ns: 5 * at,
         };
-        let mut retention = Retention::new(LogStart::START, Vec::new());
+        let mut retention = Boundaries::new(LogStart::START, Vec::new());
         (1..segments).for_each(|at| retention.add_segment(boundary(at)));
         retention
     }
 
-    fn first(retention: &mut Retention, settings: RetentionSettings, reached: u64) -> Option<u64> {
+    fn first(retention: &mut Boundaries, settings: RetentionSettings, reached: u64) -> Option<u64> {
         retention.in_force = settings;
         let needed = LogStart { index: LogIndex(reached + 1), offset: Offset(COUNTER_MAX) };
         retention.trim_to(100, needed).map(|(log_start, _)| log_start.index.0)
@@ -516,7 +481,7 @@ mod tests {
         // The log starts at offset 1, and its last segment at 21, after an event at 10 ns.
         let mut log = retention(3);
         let needs =
-            |log: &Retention, next_offset, log_time_ns| log.needs_time(Offset(next_offset), log_time_ns);
+            |log: &Boundaries, next_offset, log_time_ns| log.needs_time(Offset(next_offset), log_time_ns);
         assert!(!needs(&log, 25, 10), "no limit of age");
         log.in_force.age_ns = Some(100);
         assert!(needs(&log, 25, 1000), "the last segment has events, so it must be closed");

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use super::leader_watch::{LossCause, NO_LEADER_AFTER_NS};
-use super::raft_timeouts::Patience;
-use super::transfer::Step;
-use crate::agent::batcher::Batcher;
-use crate::agent::batcher::peers::Peer;
-use crate::agent::batcher::service::Services;
+use super::Batcher;
+use super::election::leader_watch::{LossCause, NO_LEADER_AFTER_NS};
+use super::election::raft_timeouts::Patience;
+use super::election::transfer::Step;
+use super::peers::Peer;
+use super::service::Services;
 use crate::agent::rings::DeliveryNotice;
 use crate::agent::rings::commands::{BatcherReply, DialError, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS};
@@ -24,7 +24,7 @@ const ELECTION_NS_USUAL: u64 = 50 * NS_PER_MS;
 
 impl<C: Clock> Batcher<C> {
     /// Chooses the length of the timeouts that the Raft core sets next.
-    pub(in super::super) fn patience(&self) -> Patience {
+    pub(super) fn patience(&self) -> Patience {
         let term = self.cx.raft.term();
         if self.cx.raft.is_leader() && self.cx.raft.term_at(self.cx.raft.commit_index()) != Some(term) {
             // This leader has committed nothing in its term yet. Its first replies need a round trip, and some also a flush.
@@ -38,7 +38,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The core has another leader, no leader, or another term. Clients of every node are notified.
-    pub(in super::super) fn announce_leader(&mut self, term: Term, leader: Option<NodeId>) {
+    pub(super) fn announce_leader(&mut self, term: Term, leader: Option<NodeId>) {
         // The gauges are updated first, because the following log messages show the role and the term.
         self.update_gauges_now();
         self.services.iter_mut().for_each(Services::update_soon);
@@ -77,7 +77,7 @@ impl<C: Clock> Batcher<C> {
 
     /// Subscribers leave a node that knows no leader. While a follower's disk has stalled, it soon gets no new entries, so they
     /// must leave it too.
-    pub(in super::super) fn notify_subscribers(&mut self) {
+    pub(super) fn notify_subscribers(&mut self) {
         let (term, leader) = self.cx.announced_leader;
         let leader = leader.filter(|_| self.cx.raft.is_leader() || !self.disk_watch.is_stalled());
         // If the ring is full, subscribers learn of the leader by the next change, or by their own query.
@@ -85,7 +85,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Notifies clients and the log if there is no leader for a while.
-    pub(in super::super) fn watch_leadership(&mut self) {
+    pub(super) fn watch_leadership(&mut self) {
         if self.announcement_due_ns.is_some_and(|due_ns| due_ns <= self.cx.now_ns) {
             self.notify_clients();
         }
@@ -200,7 +200,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// A client requests that node `target` becomes the leader.
-    pub(in super::super) fn transfer(&mut self, reply_to: ReplyTo, target: NodeId) {
+    pub(super) fn transfer(&mut self, reply_to: ReplyTo, target: NodeId) {
         let outcome = if !self.cx.raft.is_leader() {
             TransferOutcome::NotLeader(self.cx.other_leader())
         } else if !self.cx.raft.membership().is_voter(target) {
@@ -217,7 +217,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Starts or finishes the requested transfer.
-    pub(in super::super) fn advance_transfer(&mut self) {
+    pub(super) fn advance_transfer(&mut self) {
         if self.cx.control.is_draining() && self.transfer.begin_last() {
             // The node stops. Its last transfer replaces any other request, and prefers a voter whose services work.
             self.transfer.finish(TransferOutcome::TimedOut, &mut self.cx);

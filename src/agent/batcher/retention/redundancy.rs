@@ -1,4 +1,4 @@
-//! Computes from the members' reports how many copies of archived events exist. These functions change no state.
+//! Computes from the members' reports how many copies of archived events exist.
 //!
 //! An archive can have gaps, for example after damage, so one end offset for each node would not be enough. Each report lists its gaps.
 //! From them follows how far the log may be trimmed, which events are lost, and whether a member may be removed.

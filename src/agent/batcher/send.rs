@@ -1,4 +1,4 @@
-//! Sending a checkpoint to a peer whose next entry was trimmed (decision 0027).
+//! Sending entries to the peers, and a checkpoint to a peer whose next entry was trimmed (decision 0027).
 //!
 //! The peer gets the state, and then the log from where it is to start. Entries that the state contains already are stored
 //! there and not applied again. A peer that cannot fetch the log as fast as it is trimmed gets only the state.
@@ -7,12 +7,9 @@
 //! chooses where the peer's log starts; `peers/checkpoint.rs` sends the chunks.
 //!
 //! The *slack* is the part of the log that retention keeps beyond its limits, for readers that are behind. The first attempt includes it.
-//!
-//! The batcher calls `send_to_peers` in its turn, also to send ordinary entries. This file changes the peers' progress, can start the
-//! encoding of a checkpoint, and can request an entry from the reader. It doesn't change this node's log.
 
-use super::encode::CheckpointCopy;
-use crate::agent::batcher::Batcher;
+use super::Batcher;
+use super::checkpoint::encode::CheckpointCopy;
 use crate::base::clock::Clock;
 use crate::base::ids::EntryId;
 use crate::entry::{LogBase, LogStart};
@@ -22,7 +19,7 @@ const ATTEMPTS_MAX: u32 = 3;
 
 impl<C: Clock> Batcher<C> {
     /// As leader: sends each connected peer its next entries, or the next chunks of a checkpoint.
-    pub(in super::super) fn send_to_peers(&mut self) -> usize {
+    pub(super) fn send_to_peers(&mut self) -> usize {
         let mut work = 0;
         if self.cx.raft.is_leader() {
             for slot in 0..self.peers.len() {
@@ -51,10 +48,11 @@ impl<C: Clock> Batcher<C> {
         let incarnation = self.members.accepted(peer);
         let failures = self.peers[slot].checkpoint.failures(incarnation, self.retention.log_start().index);
         let is_too_slow = failures >= ATTEMPTS_MAX;
-        let needed = self.needed_log_start(Some(peer));
-        let kept = self.protected_log_start();
+        let services = self.find_service_needs();
+        let needed = self.retention.needed_log_start(Some(peer), services, &self.facts());
+        let kept = self.retention.protected_log_start(services, &self.facts());
         let find_start =
-            |needed| self.retention.log_start_for_peer(needed, kept, &self.cx.log, self.cx.now_ns);
+            |needed| self.retention.boundaries.log_start_for_peer(needed, kept, &self.cx.log, self.cx.now_ns);
         let with_slack = find_start(Some(needed));
         // A retry leaves out the slack. The slack is trimmed first, so the next trim would overtake a slow peer again.
         let wanted = if failures == 0 { with_slack } else { find_start(None) };
@@ -100,7 +98,7 @@ impl<C: Clock> Batcher<C> {
             return None;
         };
         let header = first.header();
-        assert!(header.base_offset == start.offset, "a segment mark has the offset of its entry");
+        assert!(header.base_offset == start.offset, "a boundary has the offset of its entry");
         let before = start.index.prev();
         Some(LogBase {
             id: EntryId::new(self.cx.raft.term_at(before)?, before),

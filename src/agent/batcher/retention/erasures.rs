@@ -9,7 +9,7 @@
 //! On a log without retention, no record can go. Programs delete topics all the time, so these have a lower limit than other erasures.
 //!
 //! A member is *clean* of an erasure when neither its log files nor its archive have the events. The index of the dropped record is
-//! `history.forgotten`; zero means none. These functions change only the caller's copy of the rules.
+//! `history.forgotten`; zero means none.
 
 use crate::archive::ErasureLimits;
 use crate::base::ids::{LogIndex, NodeId, Offset};

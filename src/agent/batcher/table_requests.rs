@@ -7,9 +7,9 @@
 //! This file has no state of its own. It replies to clients, and queues questions for the tables. Through `publishing`, it appends rows
 //! whose conditions hold. Checking a row with a due time advances `cx.now_ns`.
 
-use crate::agent::batcher::context::{Refusal, explain_old_version};
-use crate::agent::batcher::publishing::Query;
-use crate::agent::batcher::{Batcher, Publishing};
+use super::context::{Refusal, explain_old_version};
+use super::publishing::Query;
+use super::{Batcher, Publishing};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{IdLengths, PublishFrame, ReplyTo, Rows};
 use crate::agent::service::Question;
@@ -56,10 +56,7 @@ fn obstacle_to_ids(IdLengths { least, most }: IdLengths) -> Option<Refusal<Publi
 
 impl<C: Clock> Batcher<C> {
     /// Why this leader refuses the ids or the rows of a frame.
-    pub(in super::super) fn obstacle_to_events(
-        &mut self,
-        frame: &PublishFrame,
-    ) -> Option<Refusal<PublishErrorCode>> {
+    pub(super) fn obstacle_to_events(&mut self, frame: &PublishFrame) -> Option<Refusal<PublishErrorCode>> {
         frame.id_bytes.and_then(obstacle_to_ids).or_else(|| self.obstacle_to_rows(frame))
     }
 
@@ -78,7 +75,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    pub(in super::super) fn take_condition(&mut self, frame: PublishFrame, if_offset: Offset) {
+    pub(super) fn take_condition(&mut self, frame: PublishFrame, if_offset: Offset) {
         let is_valid = frame.rows != Rows::None && frame.id_bytes.is_none();
         let invalid = || Refusal {
             code: PublishErrorCode::Malformed,
@@ -91,7 +88,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Why this leader refuses a transaction, whatever its rows' versions are.
-    pub(in super::super) fn obstacle_to_transaction(
+    pub(super) fn obstacle_to_transaction(
         &mut self,
         frame: &PublishFrame,
         conditions: &[Condition],
@@ -99,7 +96,7 @@ impl<C: Clock> Batcher<C> {
         if let Err(text) = check_transaction(&frame.events, conditions) {
             return Some(Refusal { code: PublishErrorCode::Malformed, text });
         }
-        if self.publishing.retries_erased_event(frame, &self.cx) {
+        if self.publishing.retries_erased_event(frame) {
             let text = "the event of a dead letter was erased meanwhile; repeat the command".to_owned();
             return Some(Refusal { code: PublishErrorCode::NotAllowed, text });
         }
@@ -109,7 +106,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Why this leader can't put all events of the frame into one entry.
-    pub(in super::super) fn obstacle_to_writes(&self, frame: &PublishFrame) -> Option<String> {
+    pub(super) fn obstacle_to_writes(&self, frame: &PublishFrame) -> Option<String> {
         let version = self.members.configurations().newest().cluster_version;
         let is_refused = version < WRITES_MAX_SINCE
             && self.cx.raft.is_leader()
@@ -120,7 +117,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Passes questions and answers between the conditions and the tables.
-    pub(in super::super) fn check_conditions(&mut self) -> usize {
+    pub(super) fn check_conditions(&mut self) -> usize {
         let Self { services, publishing, cx, .. } = self;
         let tables = &mut services[Tables as usize];
         tables.take_verdicts().for_each(|reply| publishing.note_verdict(reply.number, reply.answer));
@@ -133,7 +130,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Starts a read. Without an offset, the answer includes all events that were acknowledged before the request.
-    pub(in super::super) fn read_table(
+    pub(super) fn read_table(
         &mut self,
         reply_to: ReplyTo,
         offset: Option<Offset>,
@@ -154,7 +151,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Continues a read of the current value, after a quorum has confirmed this leader.
-    pub(in super::super) fn read_current_table(&mut self, reply_to: ReplyTo, read: Box<ClientRead>) {
+    pub(super) fn read_current_table(&mut self, reply_to: ReplyTo, read: Box<ClientRead>) {
         self.query_tables(reply_to, self.cx.log.applied().last_offset(), read);
     }
 

@@ -2,8 +2,6 @@
 //!
 //! It does so only if a majority has archived more than itself. So each transfer lets the log be trimmed further, and leadership
 //! doesn't go round when the other nodes fail too.
-//!
-//! This file only chooses the successor and the time, and counts its attempts. `mod.rs` requests the transfer.
 
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{NodeId, Offset};

@@ -3,8 +3,6 @@
 //! A new segment needs one so that a start reads little, and a trim needs one so that its files can go. A full log has both all the
 //! time. With many ids, the node would then always be writing megabytes that have hardly changed. So after a large checkpoint, several
 //! segments and trims share the next one.
-//!
-//! This file changes only [`CheckpointSchedule`]; `batcher/checkpoint/encode.rs` makes the checkpoint.
 
 use crate::base::clock::NS_PER_S;
 
