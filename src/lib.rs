@@ -113,7 +113,7 @@ pub use client::{
     Transactions, Waker, Watcher, WorkerStatus, arm, wait,
 };
 #[doc(hidden)]
-pub use client::{LogEnd, Read, ReadFrom, Reading, Reset, ResetTo, Until, wait_for_clients};
+pub use client::{LogEnd, Read, ReadFrom, Reading, Reset, ResetTo, Until, Write, wait_for_clients};
 #[cfg(feature = "node")]
 pub use config::{Settings, SettingsBuilder};
 pub use entry::Durability;

@@ -74,7 +74,7 @@ pub(crate) use self::service::check_service_name;
 pub use self::subscriber::position::Position;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
 pub use self::table::{
-    Change, Lock, Row, Table, TableStatus, Timer, Timers, Transaction, Transactions, Watcher,
+    Change, Lock, Row, Table, TableStatus, Timer, Timers, Transaction, Transactions, Watcher, Write,
 };
 pub(crate) use self::table::{REPLACED, RowPage, check_table_name};
 pub use self::wait::{Client, Readable, arm, wait};

@@ -9,7 +9,6 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use super::admin::Admin;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::links::{Flow, Handler, LinkRef, Links, SentRequest};
@@ -19,6 +18,7 @@ use crate::base::ids::{COUNTER_MAX, NodeId, Offset};
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::base::text::shown;
 use crate::client::requests::question::Question;
+use crate::client::requests::single::Requester;
 use crate::protocol::client::{ClientMessage, QueryOutcome, RequestErrorCode, ServerMessage};
 
 /// Pause before the next node is asked.
@@ -40,7 +40,7 @@ const QUICK: Duration = Duration::from_millis(250);
 /// # Ok::<(), tercet::Error>(())
 /// ```
 pub struct ServiceClient {
-    admin: Admin,
+    requester: Requester,
     name: String,
     /// The server that is asked first.
     server: usize,
@@ -55,7 +55,12 @@ impl Cluster {
     /// The name is not valid.
     pub fn service(&self, name: &str) -> Result<ServiceClient, Error> {
         check_service_name(name)?;
-        Ok(ServiceClient { admin: Admin::new(self)?, name: name.to_owned(), server: 0, seen: Offset::ZERO })
+        Ok(ServiceClient {
+            requester: Requester::new(self)?,
+            name: name.to_owned(),
+            server: 0,
+            seen: Offset::ZERO,
+        })
     }
 }
 
@@ -85,15 +90,15 @@ impl ServiceClient {
     pub fn query(&mut self, request: impl AsRef<[u8]>, offset: Option<u64>) -> Result<Vec<u8>, Error> {
         let request = request.as_ref();
         let started = Instant::now();
-        let timeout = self.admin.timeout;
-        self.admin.links().check_process()?;
+        let timeout = self.requester.timeout;
+        self.requester.links().check_process()?;
         if request.len() > QUERY_BYTES_MAX {
             let text = format!("the query has {} bytes, the limit is {QUERY_BYTES_MAX}", request.len());
             return Err(Error::QueryFailed { text });
         }
         let offset = match offset {
             Some(offset) => Offset(offset.min(COUNTER_MAX)),
-            None => self.admin.committed()?.last_offset,
+            None => self.requester.committed()?.last_offset,
         };
 
         let mut round = Round {
@@ -109,7 +114,7 @@ impl ServiceClient {
             behind: None,
             result: None,
         };
-        let links = self.admin.links();
+        let links = self.requester.links();
         let result = round.ask(links, || timeout.saturating_sub(started.elapsed()))?;
         let Reply { offset, answer } =
             result.unwrap_or_else(|| Err(round.explain_timeout(links, timeout)))?;

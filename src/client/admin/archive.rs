@@ -8,11 +8,11 @@
 //! Only `change_archive` changes the cluster. The other calls only read; they need `&mut` for the connections.
 
 use super::members::judge_rule_change;
-use super::{Admin, Pending, Verdict};
 use crate::base::bytes::ByteReader;
 use crate::base::ids::Offset;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::requests::single::{Pending, Requester, Verdict};
 use crate::entry::{ArchiveRules, ArchivedTopics, FOREVER_NS, Passing, Span};
 use crate::protocol::archive::{
     ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
@@ -75,7 +75,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-impl Admin {
+impl Requester {
     /// This client's permissions for the topic, at the leader.
     pub(in super::super) fn fetch_permissions(&mut self, topic: &str) -> Result<TopicPermissions, Error> {
         self.ask_archive(ArchiveQuestion::Permissions { topic }, |answer| match answer {
@@ -245,24 +245,24 @@ impl Admin {
 #[doc(hidden)]
 impl Cluster {
     pub fn archive_state(&self) -> Result<ArchiveState, Error> {
-        Admin::new(self)?.archive_state()
+        Requester::new(self)?.archive_state()
     }
 
     /// The offset before which the archived events are at least this old.
     pub fn find_aged(&self, age_ns: u64) -> Result<Offset, Error> {
-        Admin::new(self)?.ask_archive(ArchiveQuestion::Aged { age_ns }, |answer| match answer {
+        Requester::new(self)?.ask_archive(ArchiveQuestion::Aged { age_ns }, |answer| match answer {
             ArchiveAnswer::Aged { before } => Some(Verdict::Done(*before)),
             _ => None,
         })
     }
 
     pub fn count_archived(&self, filter: &str, end: Offset) -> Result<ArchivedTopics, Error> {
-        Admin::new(self)?.count_archived(filter, Span::new(Offset(1), end))
+        Requester::new(self)?.count_archived(filter, Span::new(Offset(1), end))
     }
 
     /// Returns when the change is committed. [`Error::BadName`]: the leader has refused it.
     pub fn change_archive(&self, change: ArchiveChange<'_>) -> Result<(), Error> {
-        Admin::new(self)?
+        Requester::new(self)?
             .ask(|request_id, _| ClientMessage::ChangeArchive { request_id, change }, judge_rule_change)
     }
 }

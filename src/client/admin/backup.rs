@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
-use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::requests::single::{Requester, Verdict};
 use crate::entry::{ArchiveRules, Entry};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, Piece, PieceRequest};
 use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage, StatusReply};
@@ -34,45 +34,45 @@ fn find_longest(followers: &[Extent], leader: &Extent, end: LogIndex) -> NodeId 
 
 /// A connection that reads a cluster's log. It prefers a follower, to leave the leader alone.
 pub struct LogSource {
-    admin: Admin,
+    requester: Requester,
 }
 
 impl Cluster {
     /// Connects when it is first used.
     pub(crate) fn log_source(&self) -> Result<LogSource, Error> {
-        Ok(LogSource { admin: Admin::new(self)? })
+        Ok(LogSource { requester: Requester::new(self)? })
     }
 }
 
 impl LogSource {
     /// The cluster's id. `None` until a node has answered.
     pub const fn cluster_id(&self) -> Option<ClusterId> {
-        self.admin.cluster_id()
+        self.requester.cluster_id()
     }
 
     /// The last committed index. The leader confirms with a majority that it still leads.
     pub fn commit_index(&mut self) -> Result<LogIndex, Error> {
-        self.admin.committed().map(|committed| committed.index)
+        self.requester.committed().map(|committed| committed.index)
     }
 
     /// Reads the log from the node whose log begins earliest, among those that have committed `end`. A node that has joined lately lacks
     /// older entries. Of equal logs, that of a follower is chosen.
     pub fn choose_longest_log(&mut self, end: LogIndex) -> Result<(), Error> {
         let leader = self.read_extent(None)?;
-        let timeout = self.admin.timeout;
-        self.admin.timeout = timeout.min(STATUS_TIMEOUT);
+        let timeout = self.requester.timeout;
+        self.requester.timeout = timeout.min(STATUS_TIMEOUT);
         // A member that doesn't answer can't be copied either.
         let followers =
             Vec::from_iter(leader.connected.iter().filter_map(|node| self.read_extent(Some(*node)).ok()));
-        self.admin.timeout = timeout;
-        self.admin.chosen_node = Some(find_longest(&followers, &leader, end));
+        self.requester.timeout = timeout;
+        self.requester.chosen_node = Some(find_longest(&followers, &leader, end));
         Ok(())
     }
 
     /// Asks this node, or else the leader.
     fn read_extent(&mut self, node: Option<NodeId>) -> Result<Extent, Error> {
-        self.admin.chosen_node = node;
-        self.admin.ask(
+        self.requester.chosen_node = node;
+        self.requester.ask(
             |request_id, _| ClientMessage::StatusQuery { request_id },
             |answer| {
                 let ServerMessage::Status { status, .. } = answer else { return None };
@@ -89,7 +89,7 @@ impl LogSource {
 
     /// Committed entries from this index on, or from the start of the log if that is later. At least one.
     pub fn read_log(&mut self, first: LogIndex) -> Result<Vec<Entry>, Error> {
-        self.admin.ask(
+        self.requester.ask(
             |request_id, _| ClientMessage::Copy { request_id, what: CopyKind::Log, from: first.0 },
             |answer| match answer {
                 // This node has sent no entry, for example because it is behind. The retry goes to the leader.
@@ -105,16 +105,16 @@ impl LogSource {
 
     /// The committed rules of the archive.
     pub fn read_rules(&mut self) -> Result<ArchiveRules, Error> {
-        match self.admin.fetch_whole_rules() {
+        match self.requester.fetch_whole_rules() {
             // The state of release 0.5 has all erasures.
-            Err(Error::NeedsUpgrade { .. }) => self.admin.archive_state().map(|state| state.rules),
+            Err(Error::NeedsUpgrade { .. }) => self.requester.archive_state().map(|state| state.rules),
             rules => rules,
         }
     }
 
     /// Events of the archive, from a node that has them. `None`: the rules have changed.
     pub fn read_archive(&mut self, request: PieceRequest) -> Result<Option<Piece>, Error> {
-        self.admin.ask_archive(ArchiveQuestion::Events { request }, |answer| {
+        self.requester.ask_archive(ArchiveQuestion::Events { request }, |answer| {
             let ArchiveAnswer::Events { piece } = answer else { return None };
             let text = format!(
                 "no node has sent the archived events from offset {} on; see `tercet topic keep`",
@@ -132,9 +132,9 @@ impl LogSource {
     pub fn read_checkpoint(&mut self) -> Result<Vec<u8>, Error> {
         for attempt in 0..CHECKPOINT_ATTEMPTS_MAX {
             // If the follower has no checkpoint, the leader sends the first part. Only the leader has the other parts then.
-            self.admin.starts_as_retry = attempt >= FOLLOWER_ATTEMPTS;
+            self.requester.starts_as_retry = attempt >= FOLLOWER_ATTEMPTS;
             let copied = self.copy_checkpoint();
-            self.admin.starts_as_retry = false;
+            self.requester.starts_as_retry = false;
             if let Some(image) = copied? {
                 return Ok(image);
             }
@@ -148,7 +148,7 @@ impl LogSource {
         let mut image: Vec<u8> = Vec::new();
         loop {
             let from = image.len() as u64;
-            let (end, part) = self.admin.ask(
+            let (end, part) = self.requester.ask(
                 |request_id, _| ClientMessage::Copy { request_id, what: CopyKind::Checkpoint, from },
                 |answer| match answer {
                     // The state is not available now, or another backup has begun.

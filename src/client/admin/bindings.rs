@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
-use crate::client::admin::{Admin, Verdict, judge_consumer_error};
 use crate::client::error::Error;
+use crate::client::requests::single::{Requester, Verdict, judge_consumer_error};
 use crate::protocol::client::{ClientMessage, ConsumerBinding, ServerMessage};
 
-impl Admin {
+impl Requester {
     /// `name` can also be that of a partition.
     pub(in super::super) fn fetch_binding(&mut self, name: &str) -> Result<ConsumerBinding<'static>, Error> {
         self.ask(
@@ -38,11 +38,11 @@ impl Admin {
 impl crate::client::cluster::Cluster {
     pub(crate) fn fetch_binding(&self, name: &str) -> Result<ConsumerBinding<'static>, Error> {
         crate::client::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;
-        Admin::new(self)?.fetch_binding(name)
+        Requester::new(self)?.fetch_binding(name)
     }
 
     pub(crate) fn find_binding(&self, name: &str) -> Result<Option<ConsumerBinding<'static>>, Error> {
         crate::client::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;
-        Admin::new(self)?.find_binding(name)
+        Requester::new(self)?.find_binding(name)
     }
 }

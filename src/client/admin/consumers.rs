@@ -10,10 +10,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::base::text::shown;
 use crate::client::admin::archive::Reader;
-use crate::client::admin::{Admin, Verdict, judge_consumer_error};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::producer_name::check_consumer_name;
+use crate::client::requests::single::{Requester, Verdict, judge_consumer_error};
 use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
     ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, Opening, RequestErrorCode,
@@ -129,16 +129,16 @@ impl Cluster {
     /// # Errors
     /// There is no leader in time.
     pub fn consumers(&self) -> Result<Vec<ConsumerStatus>, Error> {
-        let mut admin = Admin::new(self)?;
+        let mut requester = Requester::new(self)?;
         let mut all = Vec::new();
         let mut after = String::new();
         loop {
-            let page = admin.describe_consumers(&after, false)?;
+            let page = requester.describe_consumers(&after, false)?;
             all.extend(page.consumers);
             after = page.next;
             if after.is_empty() {
                 let mut all = merge_partitions(all);
-                return admin.add_waiting_times(&mut all).map(|()| all);
+                return requester.add_waiting_times(&mut all).map(|()| all);
             }
         }
     }
@@ -148,12 +148,12 @@ impl Cluster {
     /// # Errors
     /// No consumer has this name, or there is no leader in time.
     pub fn consumer_status(&self, name: &str) -> Result<ConsumerStatus, Error> {
-        let mut admin = Admin::new(self)?;
-        let mut rows = admin.fetch_consumer_rows(name)?;
+        let mut requester = Requester::new(self)?;
+        let mut rows = requester.fetch_consumer_rows(name)?;
         if split_partition(name).is_none() {
             rows = merge_partitions(rows);
         }
-        admin.add_waiting_times(&mut rows)?;
+        requester.add_waiting_times(&mut rows)?;
         rows.pop().ok_or_else(|| Error::UnknownConsumer { name: name.to_owned(), is_deleted: false })
     }
 
@@ -162,8 +162,8 @@ impl Cluster {
     /// # Errors
     /// The name is not allowed, or there is no leader in time.
     pub fn consumer_workers(&self, name: &str) -> Result<Vec<WorkerStatus>, Error> {
-        let mut admin = Admin::new(self)?;
-        let rows = admin.fetch_consumer_rows(name)?;
+        let mut requester = Requester::new(self)?;
+        let rows = requester.fetch_consumer_rows(name)?;
         let describe = |worker: &WorkerRow<'_>| {
             // `worker.partitions` has one bit for each partition of the worker.
             let is_own = |row: &&ConsumerStatus| worker.partitions & 1 << partition_of_row(row) != 0;
@@ -184,7 +184,7 @@ impl Cluster {
         let is_wanted = |worker: &&WorkerRow<'_>| {
             partition.is_none_or(|partition| worker.partitions & 1 << partition != 0)
         };
-        admin.ask(
+        requester.ask(
             |request_id, _| ClientMessage::ListWorkers { request_id, name: consumer_of(name) },
             |answer| match answer {
                 ServerMessage::Workers { workers, .. } => {
@@ -212,18 +212,18 @@ impl Cluster {
 
     /// The first offset from this one on after which none of the reader's events is missing.
     pub(in super::super) fn fetch_intact_start(&self, reader: Reader<'_>, offset: u64) -> Result<u64, Error> {
-        let answer = Admin::new(self)?.fetch_stored(reader, Offset(offset.min(COUNTER_MAX)), 0)?;
+        let answer = Requester::new(self)?.fetch_stored(reader, Offset(offset.min(COUNTER_MAX)), 0)?;
         Ok(answer.intact_from.0)
     }
 
     /// The consumers and partitions that may read a topic, with their positions.
     pub(crate) fn list_consumers_of(&self, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
-        let mut admin = Admin::new(self)?;
+        let mut requester = Requester::new(self)?;
         let mut all: Vec<ConsumerStatus> = Vec::new();
         loop {
             let after = all.last().map_or("", |last| &last.name);
             let question = crate::protocol::archive::ArchiveQuestion::Consumers { topic, after };
-            let page = admin.ask(
+            let page = requester.ask(
                 |request_id, _| ClientMessage::AskArchive { request_id, question },
                 |answer| judge_rows(after, answer),
             )?;
@@ -247,22 +247,22 @@ impl Cluster {
     pub(crate) fn delete_consumer_with(&self, name: &str, is_forced: bool) -> Result<ConsumerStatus, Error> {
         check_consumer_name(name)?;
         let status = self.consumer_status(name);
-        let mut admin = Admin::new(self)?;
+        let mut requester = Requester::new(self)?;
         // A publisher has no status either, and then the deletion has the more useful error.
         if !matches!(status, Err(Error::UnknownConsumer { .. })) {
             status.clone()?;
         }
-        if let Some(binding) = admin.find_binding(name)?.filter(|binding| !binding.table.is_empty())
+        if let Some(binding) = requester.find_binding(name)?.filter(|binding| !binding.table.is_empty())
             && (is_forced || !self.has_rows(&binding.table)?)
         {
             // The leader deletes no consumer that has a state.
-            admin.open_consumer(name, Opening::Rebind { filter: &binding.filter, table: "" })?;
+            requester.open_consumer(name, Opening::Rebind { filter: &binding.filter, table: "" })?;
         }
-        admin.delete_consumer(name).and(status)
+        requester.delete_consumer(name).and(status)
     }
 }
 
-impl Admin {
+impl Requester {
     /// With `is_single`, the consumer with exactly this name. Otherwise one page of the consumers whose names sort after `name`.
     pub(in super::super) fn describe_consumers(
         &mut self,

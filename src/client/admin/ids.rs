@@ -1,10 +1,10 @@
 //! Shows and changes how long the ids of events last.
 
-use super::Admin;
 use super::members::judge_rule_change;
 use crate::base::limits::{IDS_MAX, TOPIC_BYTES_MAX};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::requests::single::Requester;
 use crate::protocol::client::{ClientMessage, IdsChange};
 
 impl Cluster {
@@ -27,12 +27,12 @@ impl Cluster {
         {
             return Err(Error::BadName(format!("bad pattern: use 1 to {TOPIC_BYTES_MAX} bytes")));
         }
-        Admin::new(self)?
+        Requester::new(self)?
             .ask(|request_id, _| ClientMessage::ChangeIds { request_id, change }, judge_rule_change)
     }
 
     pub(crate) fn list_ids(&self) -> Result<crate::protocol::client::IdsReply<'static>, Error> {
-        Admin::new(self)?.ask(
+        Requester::new(self)?.ask(
             |request_id, _| ClientMessage::ListIds { request_id },
             |answer| match answer {
                 crate::protocol::client::ServerMessage::Ids(ids) => {

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::requests::single::{Requester, Verdict};
 pub use crate::protocol::client::STAGES;
 use crate::protocol::client::{ClientMessage, EventTimes, LatencyReply, ServerMessage};
 
@@ -64,7 +64,7 @@ impl Latency {
 impl Cluster {
     /// Asks the leader where the time of events went.
     pub(crate) fn latency(&self) -> Result<Latency, Error> {
-        Admin::new(self)?.ask(
+        Requester::new(self)?.ask(
             |request_id, _| ClientMessage::LatencyQuery { request_id },
             |answer| match answer {
                 ServerMessage::Latency(reply) => Some(Verdict::Done(Latency::of(reply))),

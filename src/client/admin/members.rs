@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use crate::base::address::{Address, AddressError};
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
 use crate::client::admin::status::{NodeStatus, StandbyProgress};
-use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::error::warn::GivenWarnings;
 use crate::client::producer_name::check_name;
+use crate::client::requests::single::{Requester, Verdict};
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientMessage, LeaderMembers, MemberChange, MemberRow, MembersAnswer,
     NodeRole, ProducerRow, RequestErrorCode, ServerMessage,
@@ -149,7 +149,7 @@ impl Cluster {
     /// # Errors
     /// There is no leader in time.
     pub fn members(&self) -> Result<Members, Error> {
-        Admin::new(self)?.members()
+        Requester::new(self)?.members()
     }
 
     /// Adds a node as a learner, and makes it a voter once it has caught up. Other nodes and clients reach it at these
@@ -192,7 +192,7 @@ impl Cluster {
         is_standby: bool,
         mut on_step: impl FnMut(MemberStep),
     ) -> Result<Members, Error> {
-        let mut admin = Admin::new(self)?;
+        let mut requester = Requester::new(self)?;
         let node = NodeId(node);
         for address in [client, peer] {
             let invalid = |text: String| Error::BadAddress { address: address.to_owned(), text };
@@ -205,7 +205,7 @@ impl Cluster {
             }
         }
 
-        let members = admin.members()?;
+        let members = requester.members()?;
         let known = members.member(node.0);
         if known.is_some_and(|member| !member.is_connected && member.new_incarnation.is_some()) {
             return Err(Error::MemberReformatted { node: node.0 });
@@ -216,22 +216,22 @@ impl Cluster {
             let text = format!("node {} has it already", other.node_id);
             return Err(Error::BadAddress { address: client.to_owned(), text });
         }
-        admin.check_cluster(node.0, client)?;
+        requester.check_cluster(node.0, client)?;
 
         let is_new = known.is_none();
         let is_voter = known.is_some_and(|member| member.is_voter);
-        admin.ask(
+        requester.ask(
             |request_id, _| ClientMessage::AddMember { request_id, node, client, peer, is_standby },
             |answer| judge_answer(node, Incarnation(0), answer),
         )?;
         if is_voter {
             // Only its addresses have changed.
-            return admin.members();
+            return requester.members();
         }
         if is_new {
             on_step(MemberStep::Added);
         }
-        admin.finish_joining(node, &mut on_step)
+        requester.finish_joining(node, &mut on_step)
     }
 
     /// Removes a node. If it leads, another one takes over first. Stop the node afterwards.
@@ -248,27 +248,27 @@ impl Cluster {
     }
 
     fn remove_with(&self, node: u16, kind: ChangeKind) -> Result<Members, Error> {
-        let mut admin = Admin::new(self)?;
+        let mut requester = Requester::new(self)?;
         let node = NodeId(node);
         let started = Instant::now();
-        if admin.members()?.member(node.0).is_none() {
+        if requester.members()?.member(node.0).is_none() {
             return Err(Error::UnknownMember { node: node.0 });
         }
         loop {
-            match admin.change(MemberChange { kind, node, incarnation: Incarnation(0) }) {
-                Err(Error::MemberLeads { .. }) if started.elapsed() < admin.timeout => {}
+            match requester.change(MemberChange { kind, node, incarnation: Incarnation(0) }) {
+                Err(Error::MemberLeads { .. }) if started.elapsed() < requester.timeout => {}
                 Err(error) => return Err(error),
-                Ok(()) => return admin.members(),
+                Ok(()) => return requester.members(),
             }
 
             // A leader doesn't remove itself, so another voter must lead first.
-            let members = admin.members()?;
+            let members = requester.members()?;
             let can_lead = |member: &&Member| {
                 member.node_id != node.0 && member.is_voter && member.is_connected && member.is_caught_up
             };
             let successor = members.members.iter().find(can_lead);
             let successor = successor.ok_or(Error::NoQuorumWithout { node: node.0 })?;
-            admin.transfer_leadership(NodeId(successor.node_id))?;
+            requester.transfer_leadership(NodeId(successor.node_id))?;
         }
     }
 
@@ -286,26 +286,26 @@ impl Cluster {
     ) -> Result<Members, Error> {
         // Without a given incarnation it prefers the learner that an interrupted call has left and that is connected; then the
         // incarnation that the leader has refused lately; then the learner again.
-        let mut admin = Admin::new(self)?;
+        let mut requester = Requester::new(self)?;
         let node = NodeId(node);
         // The timeout restarts if the node comes back with another incarnation.
         let mut started = Instant::now();
         loop {
             let chosen = match incarnation {
                 Some(given) => given,
-                None => admin.wait_for_incarnation(node, started, &mut on_step)?,
+                None => requester.wait_for_incarnation(node, started, &mut on_step)?,
             };
-            match admin.change(MemberChange { kind: ChangeKind::Replace, node, incarnation: chosen }) {
+            match requester.change(MemberChange { kind: ChangeKind::Replace, node, incarnation: chosen }) {
                 Ok(()) => {
                     on_step(MemberStep::Accepted(chosen));
                     let replaceable = incarnation.is_none().then_some(chosen);
-                    if let Some(members) = admin.catch_up(node, replaceable, &mut on_step)? {
+                    if let Some(members) = requester.catch_up(node, replaceable, &mut on_step)? {
                         return Ok(members);
                     }
                     started = Instant::now();
                 }
                 // The node is still starting, or it tried to connect to another leader.
-                Err(Error::IncarnationNotSeen { .. }) if started.elapsed() < admin.timeout => {
+                Err(Error::IncarnationNotSeen { .. }) if started.elapsed() < requester.timeout => {
                     on_step(MemberStep::WaitingForNode);
                     std::thread::sleep(POLL_INTERVAL);
                 }
@@ -319,18 +319,19 @@ impl Cluster {
     /// # Errors
     /// The node is unknown, or it doesn't catch up. A standby node then stays one, unless the leader has failed too.
     pub fn promote_member(&self, node: u16, mut on_step: impl FnMut(MemberStep)) -> Result<Members, Error> {
-        let mut admin = Admin::new(self)?;
+        let mut requester = Requester::new(self)?;
         let node = NodeId(node);
-        let members = admin.finish_joining(node, &mut on_step)?;
+        let members = requester.finish_joining(node, &mut on_step)?;
         if members.member(node.0).is_some_and(|member| member.is_voter) {
             return Ok(members);
         }
         // The standby role ends only now, so a node that doesn't catch up keeps that role.
         let change = |kind| MemberChange { kind, node, incarnation: Incarnation(0) };
-        admin.change(change(ChangeKind::EndStandby))?;
-        admin.finish_joining(node, &mut on_step).inspect_err(|_| {
+        requester.change(change(ChangeKind::EndStandby))?;
+        requester.finish_joining(node, &mut on_step).inspect_err(|_| {
             // Without a leader, this fails too. The first error tells the user to try again.
-            let _ = Admin::new(self).and_then(|mut admin| admin.change(change(ChangeKind::BeginStandby)));
+            let _ = Requester::new(self)
+                .and_then(|mut requester| requester.change(change(ChangeKind::BeginStandby)));
         })
     }
 
@@ -339,10 +340,10 @@ impl Cluster {
     /// # Errors
     /// There is no leader in time.
     pub fn producers(&self) -> Result<Vec<Producer>, Error> {
-        let mut admin = Admin::new(self)?;
+        let mut requester = Requester::new(self)?;
         let mut all: Vec<Producer> = Vec::new();
         loop {
-            let page = admin.list_producers(all.last().map_or("", |last| &last.name))?;
+            let page = requester.list_producers(all.last().map_or("", |last| &last.name))?;
             if page.is_empty() {
                 return Ok(all);
             }
@@ -356,7 +357,7 @@ impl Cluster {
         if self.credentials.is_none() {
             return Ok(true);
         }
-        match Admin::new(self)?.list_producers("") {
+        match Requester::new(self)?.list_producers("") {
             Err(Error::Refused { .. }) => Ok(false),
             listed => listed.map(|_| true),
         }
@@ -369,7 +370,7 @@ impl Cluster {
     /// No producer has this name, or there is no leader in time.
     pub fn delete_producer(&self, name: &str) -> Result<Producer, Error> {
         check_name(name)?;
-        let deleted = Admin::new(self)?.ask(
+        let deleted = Requester::new(self)?.ask(
             |request_id, _| ClientMessage::DeleteProducer { request_id, name },
             |answer| match answer {
                 ServerMessage::RequestError { code, text, .. } => {
@@ -384,7 +385,7 @@ impl Cluster {
     }
 }
 
-impl Admin {
+impl Requester {
     pub(in super::super) fn list_producers(&mut self, after: &str) -> Result<Vec<Producer>, Error> {
         self.ask(
             |request_id, _| ClientMessage::ListProducers { request_id, after },

@@ -2,10 +2,10 @@
 //!
 //! The request names what the state must include, and is repeated until the leader has such a result. So an election loses nothing.
 
-use super::{Admin, Verdict};
 use crate::base::ids::{LogIndex, NodeId};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::requests::single::{Requester, Verdict};
 use crate::protocol::client::{ClientMessage, CompareOutcome, CompareRequest, ServerMessage};
 
 pub(crate) struct ComparedStates {
@@ -18,18 +18,18 @@ pub(crate) struct ComparedStates {
 impl Cluster {
     /// Waits for a comparison with all that is committed now.
     pub(crate) fn compare_states(&self) -> Result<ComparedStates, Error> {
-        let mut admin = Admin::new(self)?;
-        let offset = admin.committed()?.last_offset;
-        admin.compare_states(CompareRequest { offset, stored_index: LogIndex::ZERO, trusted: None })
+        let mut requester = Requester::new(self)?;
+        let offset = requester.committed()?.last_offset;
+        requester.compare_states(CompareRequest { offset, stored_index: LogIndex::ZERO, trusted: None })
     }
 
     /// Waits for a valid snapshot with all that is committed now.
     pub(crate) fn take_snapshot(&self, trusted: Option<u16>) -> Result<ComparedStates, Error> {
         // Only a leader writes outputs, and a snapshot must follow its outputs.
         trusted.map(|node| self.transfer_leadership(node)).transpose()?;
-        let mut admin = Admin::new(self)?;
-        let committed = admin.committed()?;
-        admin.compare_states(CompareRequest {
+        let mut requester = Requester::new(self)?;
+        let committed = requester.committed()?;
+        requester.compare_states(CompareRequest {
             offset: committed.last_offset,
             stored_index: committed.index,
             trusted: trusted.map(NodeId),
@@ -37,7 +37,7 @@ impl Cluster {
     }
 }
 
-impl Admin {
+impl Requester {
     fn compare_states(&mut self, request: CompareRequest) -> Result<ComparedStates, Error> {
         self.ask(
             |request_id, _| ClientMessage::CompareStates { request_id, request },

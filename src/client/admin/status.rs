@@ -301,7 +301,7 @@ impl Cluster {
 
     /// Finds the leader, and asks it for its status. Fails if no leader answers in time.
     pub(crate) fn leader_status(&self) -> Result<NodeStatus, Error> {
-        super::Admin::new(self)?.leader_status()
+        super::Requester::new(self)?.leader_status()
     }
 
     /// Like [`status`](Self::status), but with all servers. Those that answer have an address, the others are named as in

@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::ids::Offset;
 use crate::client::StartAt;
-use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::requests::single::{Requester, Verdict};
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{ArchivedTopic, Span, TopicCounts, TopicRow};
 use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
@@ -72,7 +72,7 @@ impl Cluster {
 
     /// Whether the leader and the counting node both let this client read the whole filter. Each node has its own clients file.
     fn may_count(&self, filter: &str) -> Result<bool, Error> {
-        let at_leader = Admin::new(self)?.may_read(filter)?;
+        let at_leader = Requester::new(self)?.may_read(filter)?;
         if !at_leader || self.servers.len() > 1 {
             return Ok(at_leader);
         }
@@ -103,7 +103,7 @@ impl Cluster {
 
     /// Whether this client may read all topics. False also if the request fails.
     pub(crate) fn may_read_all(&self) -> bool {
-        Admin::new(self).is_ok_and(|mut admin| admin.may_read_all())
+        Requester::new(self).is_ok_and(|mut requester| requester.may_read_all())
     }
 
     /// At most this many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.
@@ -140,12 +140,12 @@ impl Cluster {
         offset: Offset,
         end: Offset,
     ) -> Result<(TopicCounts, Offset), Error> {
-        let mut admin = Admin::with_purpose(self, Purpose::Subscriber)?;
+        let mut requester = Requester::with_purpose(self, Purpose::Subscriber)?;
         let mut counts = TopicCounts::default();
         let mut first = offset;
         let mut offset = offset;
         while offset < end {
-            let TopicPart { first_offset, next_offset, rows } = admin.read_topics(filter, offset)?;
+            let TopicPart { first_offset, next_offset, rows } = requester.read_topics(filter, offset)?;
             // The node has skipped deleted events. The count restarts behind them, so that it has no gap.
             if first_offset != offset {
                 counts = TopicCounts::default();
@@ -166,7 +166,7 @@ pub(in super::super) struct TopicPart {
     pub rows: Vec<(String, TopicRow)>,
 }
 
-impl Admin {
+impl Requester {
     /// False also if the request fails.
     pub(super) fn may_read_all(&mut self) -> bool {
         self.cluster.certificate_name.is_none() || matches!(self.may_read("*"), Ok(true))
@@ -209,7 +209,7 @@ impl Cluster {
     /// The topics of the deleted events before `end`, as far back as the node knows them: the first offset of each part, and its
     /// encoded rows.
     pub(crate) fn read_deleted_topics(&self, end: Offset) -> Result<Vec<(Offset, Vec<u8>)>, Error> {
-        let mut admin = Admin::with_purpose(self, Purpose::Subscriber)?;
+        let mut requester = Requester::with_purpose(self, Purpose::Subscriber)?;
         // A node knows the topics without gaps from some event on, so a binary search finds that event.
         let mut unknown = Offset::ZERO;
         let mut offset = end;
@@ -217,7 +217,7 @@ impl Cluster {
             // The first probe is offset 1, which ends the search at once if the node knows all topics.
             let middle =
                 if unknown == Offset::ZERO { Offset(1) } else { Offset(unknown.0.midpoint(offset.0)) };
-            if admin.read_topics("", middle)?.first_offset == middle {
+            if requester.read_topics("", middle)?.first_offset == middle {
                 offset = middle;
             } else {
                 unknown = middle;
@@ -226,7 +226,7 @@ impl Cluster {
 
         let mut parts = Vec::new();
         while offset < end {
-            let TopicPart { first_offset, next_offset, rows } = admin.read_topics("", offset)?;
+            let TopicPart { first_offset, next_offset, rows } = requester.read_topics("", offset)?;
             // The node no longer knows this part. The parts must have no gap, so none is returned.
             if first_offset != offset {
                 return Ok(Vec::new());

@@ -3,9 +3,9 @@
 //! The old leader's reply can be outdated, so the new term comes from a status. A transfer changes no membership.
 
 use crate::base::ids::NodeId;
-use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::requests::single::{Requester, Verdict};
 use crate::protocol::client::{ClientMessage, NodeRole, ServerMessage, TransferOutcome};
 
 impl Cluster {
@@ -18,11 +18,11 @@ impl Cluster {
         if to == 0 {
             return Err(Error::NotAVoter { node: to });
         }
-        Admin::new(self)?.transfer_leadership(NodeId(to))
+        Requester::new(self)?.transfer_leadership(NodeId(to))
     }
 }
 
-impl Admin {
+impl Requester {
     /// Makes `to` the leader, and returns its term. Only a status confirms it: the old leader can be wrong.
     pub(in super::super) fn transfer_leadership(&mut self, to: NodeId) -> Result<u64, Error> {
         let node = to.0;

@@ -9,11 +9,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::base::ids::Offset;
 use crate::base::units::utc_text;
 use crate::client::admin::archive::Reader;
-use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::cluster::check::{CHECK_INTERVAL, Check};
 use crate::client::error::Error;
 use crate::client::error::warn::log_warnings;
+use crate::client::requests::single::{Requester, Verdict};
 use crate::client::subscriber::filter::Filter;
 use crate::client::system::unix_ns;
 use crate::entry::{Span, TopicRow};
@@ -112,7 +112,7 @@ impl Cluster {
         }
 
         // The log doesn't have all events from this time on, but the archive may have those of this reader.
-        let start = Admin::new(self)?.find_in_archive(reader, unix_ns(time))?;
+        let start = Requester::new(self)?.find_in_archive(reader, unix_ns(time))?;
         if start.is_complete || self.are_deleted_older(reader, time, start.offset) {
             Ok(start.offset)
         } else {
@@ -144,7 +144,7 @@ impl Cluster {
             return Ok(false);
         }
         let cluster = self.clone().with_timeout(CLOCK_CHECK_TIMEOUT.min(self.timeout));
-        match Admin::new(&cluster)?.find_in_archive(reader, unix_ns(time)) {
+        match Requester::new(&cluster)?.find_in_archive(reader, unix_ns(time)) {
             // A gap in the archive must not stop a read of the log.
             Err(error) if error.is_temporary() => {
                 warnings.push(format!("cannot search the archive for events from this time on: {error}"));
@@ -161,7 +161,7 @@ impl Cluster {
             return Ok(());
         }
         let question = ArchiveQuestion::ClockStep { unix_ns: unix_ns(time) };
-        Admin::new(self)?.ask_archive(question, |answer| match *answer {
+        Requester::new(self)?.ask_archive(question, |answer| match *answer {
             // The leader knows no clock step over this time.
             ArchiveAnswer::ClockStep { offset: Offset::ZERO, .. } => Some(Verdict::Done(())),
             ArchiveAnswer::ClockStep { offset, from_unix_ns, to_unix_ns } => {
@@ -228,7 +228,7 @@ impl Cluster {
     /// Where a time window ends, as the leader knows it now.
     pub(crate) fn window_end(&self, time: SystemTime) -> Result<WindowEnd, Error> {
         let unix_ns = unix_ns(time);
-        Admin::new(self)?.ask(
+        Requester::new(self)?.ask(
             |request_id, _| ClientMessage::WindowEnd { request_id, unix_ns },
             |answer| match answer {
                 ServerMessage::NotYet { wait_ns, .. } => {
@@ -242,7 +242,7 @@ impl Cluster {
     /// The first event from this time on, without waiting for the leader's clock. So events with an earlier time can still follow.
     fn offset_now(&self, time: SystemTime) -> Result<u64, Error> {
         let unix_ns = unix_ns(time);
-        Admin::new(self)?.ask(
+        Requester::new(self)?.ask(
             |request_id, _| ClientMessage::OffsetAt { request_id, unix_ns },
             |answer| judge_offset(answer, |offset| offset),
         )

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use super::engine::{Deadline, Engine};
 use crate::base::clock::NS_PER_MS;
-use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links, Waker};
 use crate::client::requests::queue::{Answer, Queue, Requests, SHORT_WAIT};
+use crate::client::requests::single::Requester;
 use crate::client::system::ns;
 use crate::entry::partitions_in;
 use crate::protocol::client::{Purpose, ServerMessage};
@@ -73,7 +73,7 @@ impl LeaderQueue {
     /// `expected` is `cluster` with the id that the readers have seen, so positions go to the same cluster. Status requests use `cluster`,
     /// because control connections get another id.
     pub(super) fn new(cluster: &Cluster, expected: &Cluster, engine: Engine) -> Result<Self, Error> {
-        let links = Admin::with_purpose(expected, Purpose::Publisher)?.into_links();
+        let links = Requester::with_purpose(expected, Purpose::Publisher)?.into_links();
         Ok(Self {
             queue: Queue::new(cluster, links, engine),
             was_idle: true,

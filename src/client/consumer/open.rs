@@ -15,7 +15,6 @@ use super::partitions::{BEHIND, FRONT};
 use super::readers::Readers;
 use super::worker::Worker;
 use crate::base::ids::Offset;
-use crate::client::admin::Admin;
 use crate::client::admin::archive::Reader;
 use crate::client::cluster::Cluster;
 use crate::client::consumer::standby::Standby;
@@ -23,6 +22,7 @@ use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::producer_name::check_consumer_name;
 use crate::client::read::{Read, ReadFrom};
+use crate::client::requests::single::Requester;
 use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::client::table::{State, Table};
@@ -176,7 +176,7 @@ struct Begun {
 /// `None`: another program has created the consumer meanwhile, with another start.
 fn begin_new(
     cluster: &Cluster,
-    admin: &mut Admin,
+    requester: &mut Requester,
     wanted: &Wanted<'_>,
     filter: &Filter,
     from: ReadFrom,
@@ -206,23 +206,23 @@ fn begin_new(
         filter: filter.text(),
         table: wanted.table,
     };
-    let stored = admin.open_consumer(wanted.name, opening)?;
+    let stored = requester.open_consumer(wanted.name, opening)?;
     // This subscription must not pass events that were deleted after another program's start.
-    let is_own = stored.position == position && admin.fetch_passing(wanted.name, u64::MAX)? == passing;
+    let is_own = stored.position == position && requester.fetch_passing(wanted.name, u64::MAX)? == passing;
     Ok(is_own.then_some(Begun { subscriber, is_stored: true }))
 }
 
 fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<Consumer, Error> {
     let Wanted { name, is_shared, table, .. } = *wanted;
     let state = (!table.is_empty()).then(|| State::open(cluster, is_shared, table)).transpose()?;
-    let mut admin = Admin::new(cluster)?;
-    let start = choose_start(&mut admin, name, is_shared, wanted.read.from)?;
+    let mut requester = Requester::new(cluster)?;
+    let start = choose_start(&mut requester, name, is_shared, wanted.read.from)?;
     if start.is_some() && state.is_some() {
         cluster.check_new_state(table)?;
     }
 
     let begun = match start {
-        Some(from) => begin_new(cluster, &mut admin, wanted, filter, from)?,
+        Some(from) => begin_new(cluster, &mut requester, wanted, filter, from)?,
         None => None,
     };
     let start = start.filter(|_| begun.is_some());
@@ -253,7 +253,7 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
     let mut readers = Readers::new(list);
     let mut driver = Driver::new(leader);
     let standby =
-        driver.wait_until_open(&mut readers, &mut admin, || Standby::add(position.cluster_id, name));
+        driver.wait_until_open(&mut readers, &mut requester, || Standby::add(position.cluster_id, name));
     // After an error, dropping the consumer stores what was opened.
     let mut consumer = Consumer {
         name: name.to_owned(),
@@ -273,12 +273,12 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
 
 /// Where partitions without a position begin. `None`: all have one.
 fn choose_start(
-    admin: &mut Admin,
+    requester: &mut Requester,
     name: &str,
     is_shared: bool,
     start: ReadFrom,
 ) -> Result<Option<ReadFrom>, Error> {
-    let position = admin.position_of(name)?;
+    let position = requester.position_of(name)?;
     if !is_shared {
         return Ok(position.is_none().then_some(start));
     }
@@ -288,7 +288,7 @@ fn choose_start(
              outputs of '{name}' as events, so leave their topics out of its filter"
         )));
     }
-    let positions = admin.positions_of(name)?;
+    let positions = requester.positions_of(name)?;
     if positions.len() >= PARTITIONS {
         return Ok(None);
     }
@@ -301,7 +301,7 @@ fn choose_start(
     ));
     let first = StartAt::Offset(lowest);
     // `u64::MAX` has the bits of all 64 partitions.
-    Ok(Some(match admin.fetch_passing(name, u64::MAX)? {
+    Ok(Some(match requester.fetch_passing(name, u64::MAX)? {
         Passing::NONE => ReadFrom::At(first),
         passing => ReadFrom::Passing(first, passing),
     }))

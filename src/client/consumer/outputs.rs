@@ -18,7 +18,7 @@ use crate::client::error::Error;
 use crate::client::publisher::Event;
 use crate::client::subscriber::StoredEvent;
 use crate::client::system::System;
-use crate::client::table::{StateOfEvent, check_key, send_change};
+use crate::client::table::{StateOfEvent, Write, check_key};
 use crate::entry::{
     DEAD_LETTER_SUFFIX, EventParts, EventView, INCOMPLETE_LETTER, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
     LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, REPLY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, Trace,
@@ -233,21 +233,25 @@ impl Outputs {
     /// # Errors
     /// The event is a row, its topic has over 242 bytes, the time is over 100 years ahead, and those of [`send`](Self::send).
     pub fn send_later(&mut self, event: Event<'_>, due: Due) -> Result<(), Error> {
-        self.send_timed(event, Timing::Later(&due))
+        self.write(Write::Send(event, Timing::Later(&due)))
     }
 
     #[doc(hidden)]
-    pub fn send_timed(&mut self, event: Event<'_>, timing: Timing<'_>) -> Result<(), Error> {
+    pub fn write(&mut self, write: Write<'_>) -> Result<(), Error> {
+        let added = write.with_event(|event, timing| self.add_timed(event, timing)).flatten();
+        self.note_error(added)
+    }
+
+    fn add_timed(&mut self, event: Event<'_>, timing: Timing<'_>) -> Result<(), Error> {
         if matches!(timing, Timing::Now) {
-            return self.send(event);
+            return self.add(event, false);
         }
         let writer = Arc::clone(&self.writer);
         let offset = self.event;
         let number = self.count;
         let now_unix_ns = self.default_timestamp_unix_ns();
         let unnamed = || format!("{writer}-{offset}-{number}");
-        let added = timing.apply(event, &writer, now_unix_ns, unnamed, |event| self.add(event, true));
-        self.note_error(added)
+        timing.apply(event, &writer, now_unix_ns, unnamed, |event| self.add(event, true))
     }
 
     /// Cancels the [timer](Due::named) with this name. It may have fired after the event that the program handles, so the handler of
@@ -256,8 +260,7 @@ impl Outputs {
     /// # Errors
     /// The name is not valid, and those of [`send`](Self::send).
     pub fn cancel(&mut self, topic: &str, name: impl AsRef<[u8]>) -> Result<(), Error> {
-        let added = Event::with_cancel(topic, name.as_ref(), |event| self.add(event, false)).flatten();
-        self.note_error(added)
+        self.write(Write::Cancel { topic, name: name.as_ref() })
     }
 
     /// Makes the attempt fail at its commit if `result` is an error.
@@ -276,7 +279,7 @@ impl Outputs {
     /// # Errors
     /// The key is not valid, and those of [`send`](Self::send).
     pub fn put(&mut self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
-        send_change(RowChange::new(table, key.as_ref(), Some(value.as_ref())), |event| self.send(event))
+        self.write(Write::Put { table, key: key.as_ref(), value: value.as_ref(), expiry: None })
     }
 
     /// Like [`put`](Self::put), for a row that [expires](crate::Table::put_expiring).
@@ -290,8 +293,11 @@ impl Outputs {
         value: impl AsRef<[u8]>,
         expiry: impl Into<DueTime>,
     ) -> Result<(), Error> {
-        Event::with_row(table, key.as_ref(), Some(value.as_ref()), |event| {
-            self.send_timed(event, Timing::Expiring(expiry.into()))
+        self.write(Write::Put {
+            table,
+            key: key.as_ref(),
+            value: value.as_ref(),
+            expiry: Some(expiry.into()),
         })
     }
 
@@ -300,7 +306,7 @@ impl Outputs {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn delete(&mut self, table: &str, key: impl AsRef<[u8]>) -> Result<(), Error> {
-        send_change(RowChange::new(table, key.as_ref(), None), |event| self.send(event))
+        self.write(Write::Delete { table, key: key.as_ref() })
     }
 
     /// The value of a key in the consumer's [state](crate::Table::consumer). It includes all earlier puts, also those that aren't
@@ -346,7 +352,7 @@ impl Outputs {
             // A service must compute the same outputs as in earlier releases, so its copy has no expiry.
             if let Some(expiry) = DueTime::of_copy(&row).filter(|_| !has_time && self.position.is_some()) {
                 return self
-                    .send_timed(event.with_attributes(&without_time(&event)), Timing::Expiring(expiry));
+                    .add_timed(event.with_attributes(&without_time(&event)), Timing::Expiring(expiry));
             }
             if !has_time && let Some(attributes) = disarm_copy(&event, &row, &self.writer) {
                 return self.add(event.with_attributes(&attributes), false);

@@ -19,11 +19,11 @@ use super::partitions::Progress;
 use super::worker::{WORK_ID, Worker};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{ProducerId, Term};
-use crate::client::admin::{Verdict, judge_consumer_error};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links};
 use crate::client::requests::queue::{Answer, Requests};
+use crate::client::requests::single::{Verdict, judge_consumer_error};
 use crate::client::subscriber::Passed;
 use crate::entry::{PARTITIONS, partition_name, partitions_in};
 use crate::protocol::client::{

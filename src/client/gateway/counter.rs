@@ -5,11 +5,11 @@
 //! reconnect, so [`TopicCounter::has_reconnected`] reports that.
 
 use crate::base::ids::{ClusterId, Offset};
-use crate::client::admin::Admin;
 use crate::client::admin::write_times::judge_offset;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
+use crate::client::requests::single::Requester;
 use crate::client::subscriber::StartAt;
 use crate::entry::{ArchiveRules, ArchivedTopic, Span};
 use crate::protocol::client::{ClientMessage, Purpose};
@@ -26,9 +26,9 @@ pub(crate) struct CountedPart {
 
 pub(crate) struct TopicCounter {
     /// Asks the leader for the end of the log, times, permissions and the archive.
-    control: Admin,
+    control: Requester,
     /// Counts the log's topics, which needs a subscriber's connection.
-    reader: Admin,
+    reader: Requester,
     /// The connection that `control` has used last.
     control_link: Option<LinkRef>,
     /// The connection that `reader` has used last.
@@ -41,8 +41,8 @@ pub(crate) struct TopicCounter {
 impl TopicCounter {
     /// Opens no connection yet.
     pub fn new(cluster: &Cluster) -> Result<Self, Error> {
-        let control = Admin::new(cluster)?;
-        let reader = Admin::with_purpose(cluster, Purpose::Subscriber)?;
+        let control = Requester::new(cluster)?;
+        let reader = Requester::with_purpose(cluster, Purpose::Subscriber)?;
         Ok(Self { control, reader, control_link: None, reader_link: None, has_reconnected: true })
     }
 

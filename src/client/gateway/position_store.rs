@@ -10,11 +10,11 @@ use std::time::Duration;
 use crate::base::ids::Offset;
 use crate::client::admin::consumers::{ConsumerPage, ConsumerStatus};
 use crate::client::admin::members::Producer;
-use crate::client::admin::{Admin, Verdict, judge_consumer_error};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
 use crate::client::requests::queue::{Answer, Queue, Requests};
+use crate::client::requests::single::{Requester, Verdict, judge_consumer_error};
 use crate::entry::Passing;
 use crate::protocol::archive::TopicPermissions;
 use crate::protocol::client::{
@@ -53,7 +53,7 @@ pub(crate) enum PositionChange {
 }
 
 pub(crate) struct PositionStore {
-    control: Admin,
+    control: Requester,
     queue: Queue<Changes>,
 }
 
@@ -61,7 +61,7 @@ impl PositionStore {
     /// Opens no connection yet. After an error, make a new one.
     pub fn new(cluster: &Cluster) -> Result<Self, Error> {
         let links = Links::new(cluster, Purpose::Publisher, INBOX_BYTES, true)?;
-        Ok(Self { control: Admin::new(cluster)?, queue: Queue::new(cluster, links, Changes::default()) })
+        Ok(Self { control: Requester::new(cluster)?, queue: Queue::new(cluster, links, Changes::default()) })
     }
 
     /// The consumers whose names continue this prefix. It includes each position that was stored before this call.

@@ -11,12 +11,12 @@ use super::ReadFrom;
 use super::start::explain_losses;
 use crate::base::ids::Offset;
 use crate::base::shell::reset_command;
-use crate::client::admin::Admin;
 use crate::client::admin::archive::Reader;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::error::warn::log_warnings;
 use crate::client::producer_name::check_consumer_name;
+use crate::client::requests::single::Requester;
 use crate::client::subscriber::StartAt;
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{PARTITIONS, Passing, Span, Stored, consumer_of};
@@ -117,15 +117,16 @@ impl Cluster {
                 "all partitions have the same topics and state; use the name '{consumer}'"
             )));
         }
-        let mut admin = Admin::new(self)?;
-        let stored = if rebinds { Some(admin.fetch_binding(name)?) } else { admin.find_binding(name)? };
+        let mut requester = Requester::new(self)?;
+        let stored =
+            if rebinds { Some(requester.fetch_binding(name)?) } else { requester.find_binding(name)? };
         let old_table = stored.as_ref().map_or("", |stored| &stored.table);
         let table = reset.state.unwrap_or(old_table);
         if !table.is_empty() && table != old_table {
             self.check_new_state(table)?;
         }
 
-        let mut moves = list_positions(&mut admin, name)?;
+        let mut moves = list_positions(&mut requester, name)?;
         if moves[0].name != name && moves.len() < PARTITIONS {
             warnings.push(format!(
                 "only {} of the {PARTITIONS} partitions of consumer '{name}' exist yet; reset it again when a worker has started",
@@ -136,7 +137,7 @@ impl Cluster {
         let first = moves[0].name.clone();
         let reader =
             new_filter.as_ref().map_or(Reader::Consumer(&first), |filter| Reader::Filter(filter.text()));
-        let passing = self.plan_moves(&mut admin, name, reader, reset, &mut moves, warnings)?;
+        let passing = self.plan_moves(&mut requester, name, reader, reset, &mut moves, warnings)?;
         let goes_back = moves.iter().any(|it| it.to.is_some_and(|to| to < it.from));
         let may_rewind = goes_back && !table.is_empty();
         if may_rewind && !reset.is_forced && self.has_rows(table)? {
@@ -149,7 +150,7 @@ impl Cluster {
 
         if let Some(stored) = stored.as_ref().filter(|_| rebinds) {
             let filter = new_filter.as_ref().map_or(&*stored.filter, Filter::text);
-            admin.open_consumer(name, Opening::Rebind { filter, table })?;
+            requester.open_consumer(name, Opening::Rebind { filter, table })?;
         }
         let mut lowest = u64::MAX;
         for Move { name, from, to } in moves {
@@ -159,7 +160,7 @@ impl Cluster {
                 } else {
                     Opening::Reset { position, passing }
                 };
-                admin.open_consumer(&name, opening)?;
+                requester.open_consumer(&name, opening)?;
             } else if from == 0 && !rebinds {
                 return Err(Error::UnknownConsumer { name, is_deleted: false });
             }
@@ -171,7 +172,7 @@ impl Cluster {
     /// Sets the target of each move. Returns the missing events that the consumer passes from there on.
     fn plan_moves(
         &self,
-        admin: &mut Admin,
+        requester: &mut Requester,
         name: &str,
         reader: Reader<'_>,
         reset: &Reset<'_>,
@@ -181,7 +182,7 @@ impl Cluster {
         let start = match reset.to {
             ResetTo::Same => return Ok(Passing::NONE),
             ResetTo::Next => {
-                let stored = fetch_all_stored(admin, reader)?;
+                let stored = fetch_all_stored(requester, reader)?;
                 for stopped in moves.iter_mut().filter(|it| is_stopped(it, &stored)) {
                     stopped.to = Some(find_next_stored(&stored, stopped.from));
                 }
@@ -195,12 +196,12 @@ impl Cluster {
         };
         let (offset, passing) = match start {
             StartAt::Earliest => {
-                let stored = fetch_all_stored(admin, reader)?;
+                let stored = fetch_all_stored(requester, reader)?;
                 // At the first stored event, both ways are the same. So a rewind can be repeated.
                 let needs_choice =
                     |it: &&Move| !reset.is_forced && it.from != stored.first.0 && is_stopped(it, &stored);
                 if let Some(stopped) = moves.iter().find(needs_choice)
-                    && !passes_all(admin, name, &stored)?
+                    && !passes_all(requester, name, &stored)?
                 {
                     return Err(explain_choice(name, stopped.from, stored.first));
                 }
@@ -209,10 +210,12 @@ impl Cluster {
             }
             // A subscriber's node may not know the latest events.
             StartAt::Latest => (self.last_offset()?.unwrap_or(0) + 1, Passing::NONE),
-            StartAt::Offset(offset) => self.plan_reset_to_offset(admin, reader, offset)?,
+            StartAt::Offset(offset) => self.plan_reset_to_offset(requester, reader, offset)?,
             // The subscription checks the cluster's id, and that the position isn't beyond the end.
             StartAt::Position(position) => match self.subscribe(start, "") {
-                Err(Error::Trimmed { .. }) => self.plan_reset_to_offset(admin, reader, position.offset)?,
+                Err(Error::Trimmed { .. }) => {
+                    self.plan_reset_to_offset(requester, reader, position.offset)?
+                }
                 opened => opened.map(|_| (position.offset.max(1), Passing::NONE))?,
             },
         };
@@ -223,11 +226,11 @@ impl Cluster {
     /// The operator has chosen the offset, so the consumer passes what retention has deleted. It still stops at a loss.
     fn plan_reset_to_offset(
         &self,
-        admin: &mut Admin,
+        requester: &mut Requester,
         reader: Reader<'_>,
         offset: u64,
     ) -> Result<(u64, Passing), Error> {
-        let answer = admin.fetch_stored(reader, Offset(offset), 0)?;
+        let answer = requester.fetch_stored(reader, Offset(offset), 0)?;
         let StoredAnswer { stored, has_deleted: true, can_pass: true, .. } = answer else {
             return Ok((self.check_offset(offset, reader)?, Passing::NONE));
         };
@@ -240,18 +243,18 @@ impl Cluster {
 }
 
 /// The consumer, or its partitions. The list is never empty.
-fn list_positions(admin: &mut Admin, name: &str) -> Result<Vec<Move>, Error> {
+fn list_positions(requester: &mut Requester, name: &str) -> Result<Vec<Move>, Error> {
     let stay = |name, position: Option<u64>| Move { name, from: position.unwrap_or(0), to: None };
-    let partitions = admin.partitions_of(name)?;
+    let partitions = requester.partitions_of(name)?;
     if partitions.is_empty() {
-        return Ok(vec![stay(name.to_owned(), admin.position_of(name)?)]);
+        return Ok(vec![stay(name.to_owned(), requester.position_of(name)?)]);
     }
     Ok(partitions.into_iter().map(|partition| stay(partition.name, partition.position)).collect())
 }
 
-fn fetch_all_stored(admin: &mut Admin, reader: Reader<'_>) -> Result<Stored, Error> {
+fn fetch_all_stored(requester: &mut Requester, reader: Reader<'_>) -> Result<Stored, Error> {
     // Offset zero and time zero ask for all stored events.
-    let StoredAnswer { stored, can_pass, .. } = admin.fetch_stored(reader, Offset::ZERO, 0)?;
+    let StoredAnswer { stored, can_pass, .. } = requester.fetch_stored(reader, Offset::ZERO, 0)?;
     if can_pass || stored.passing.is_none() { Ok(stored) } else { Err(Error::skips_kept_events()) }
 }
 
@@ -260,8 +263,8 @@ fn is_stopped(partition: &Move, stored: &Stored) -> bool {
 }
 
 /// Whether the consumer passes all missing events anyway, because it has started after they were deleted.
-fn passes_all(admin: &mut Admin, name: &str, stored: &Stored) -> Result<bool, Error> {
-    let own = admin.fetch_passing(name, u64::MAX)?;
+fn passes_all(requester: &mut Requester, name: &str, stored: &Stored) -> Result<bool, Error> {
+    let own = requester.fetch_passing(name, u64::MAX)?;
     Ok(!own.is_none() && own.before >= stored.passing.before && own.rules_index >= stored.passing.rules_index)
 }
 

@@ -22,10 +22,10 @@ mod since {
     use std::time::SystemTime;
 
     use crate::base::ids::Offset;
-    use crate::client::admin::Admin;
     use crate::client::admin::archive::Reader;
     use crate::client::cluster::Cluster;
     use crate::client::error::Error;
+    use crate::client::requests::single::Requester;
     use crate::client::subscriber::filter::Filter;
     use crate::client::system::unix_ns;
     use crate::entry::Stored;
@@ -39,7 +39,7 @@ mod since {
             match self.find_first_since(reader, time, &mut Vec::new()) {
                 // With offset zero, only the time limits the search.
                 Err(Error::TimeTrimmed { .. }) => {
-                    Ok(Admin::new(self)?.fetch_stored(reader, Offset::ZERO, unix_ns(time))?.stored)
+                    Ok(Requester::new(self)?.fetch_stored(reader, Offset::ZERO, unix_ns(time))?.stored)
                 }
                 found => Ok(Stored { first: Offset(found?), ..Stored::default() }),
             }

@@ -3,3 +3,4 @@
 pub(super) mod leader_link;
 pub(super) mod question;
 pub(super) mod queue;
+pub(super) mod single;

@@ -16,6 +16,7 @@ mod state;
 mod timers;
 pub(super) mod transaction;
 mod watch;
+mod write;
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub(super) use self::state::{Opening, PlaceInAttempt, State, StateOfEvent};
 pub use self::timers::{Timer, Timers};
 pub use self::transaction::{Transaction, Transactions};
 pub use self::watch::{Change, Watcher};
+pub use self::write::Write;
 use super::cluster::Cluster;
 use super::due_time::{DueTime, Timing, check_timer_name, later_table};
 use super::error::{Error, ROW_VALUE};

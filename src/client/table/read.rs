@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use super::{Row, check_key};
 use crate::base::ids::Offset;
-use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::due_time::DueTime;
 use crate::client::error::Error;
+use crate::client::requests::single::{Requester, Verdict};
 use crate::protocol::client::{
     ClientMessage, DuePlace, ListPage, Page, QueryOutcome, ReadKind, RequestErrorCode, RowDue, RowRef,
     ServerMessage, TableRead, TableSize,
 };
 
 pub(super) struct RowReader {
-    pub admin: Admin,
+    pub requester: Requester,
 }
 
 /// The rows of one or more answers.
@@ -80,7 +80,7 @@ impl Pages {
 
 impl RowReader {
     pub fn new(cluster: &Cluster) -> Result<Self, Error> {
-        Ok(Self { admin: Admin::new(cluster)? })
+        Ok(Self { requester: Requester::new(cluster)? })
     }
 
     /// The row, and the last event that the answer includes. That is at least `offset`, or all that was acknowledged before.
@@ -144,11 +144,11 @@ impl RowReader {
     }
 
     fn ask<T>(&mut self, read: TableRead<'_>, offset: Option<Offset>, decode: Decode<T>) -> Result<T, Error> {
-        self.admin.links().check_process()?;
+        self.requester.links().check_process()?;
         let is_current = offset.is_none();
         let offset = offset.unwrap_or_default();
         let request = |request_id, _| ClientMessage::ReadTable { request_id, is_current, offset, read };
-        self.admin.ask(request, |answer| judge(answer, offset, decode))
+        self.requester.ask(request, |answer| judge(answer, offset, decode))
     }
 }
 

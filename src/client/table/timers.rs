@@ -97,7 +97,7 @@ impl Timers {
             later_table(filter.trim_end_matches('*'))?;
         }
         let filter = Filter::parse(&[filter])?;
-        let may_read = |filter: &str| self.0.read(|reader| reader.admin.may_read(filter));
+        let may_read = |filter: &str| self.0.read(|reader| reader.requester.may_read(filter));
         self.0.cluster.check_listing(&filter, may_read)?;
         Ok(filter)
     }

@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::pool::TablePool;
+use super::write::Write;
 use super::{check_key, check_table_name, version_of};
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{ATTRIBUTES_COUNT_MAX, CONDITIONS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, WRITES_MAX};
@@ -52,14 +53,14 @@ pub struct Transaction {
     /// The sum of [`input`](Self::input).
     input_sum: Option<u64>,
     pub(crate) conditions: Vec<Condition>,
-    writes: Vec<Write>,
+    writes: Vec<OwnedWrite>,
     /// The first mistake that was found while the transaction was built.
     error: Option<Error>,
 }
 
 /// An [`Event`] that owns its parts.
 #[derive(Clone, Debug)]
-struct Write {
+struct OwnedWrite {
     topic: String,
     body: Vec<u8>,
     attributes: OwnedAttributes,
@@ -75,7 +76,7 @@ enum OwnedTiming {
     Later(Due),
 }
 
-impl Write {
+impl OwnedWrite {
     fn borrow_attributes(&self) -> Vec<(&str, &[u8])> {
         self.attributes.iter().map(|(name, value)| (name.as_str(), value.as_slice())).collect()
     }
@@ -128,33 +129,29 @@ impl Transaction {
 
     /// Adds an event.
     pub fn send(&mut self, event: Event<'_>) {
-        self.add(event, OwnedTiming::Now);
+        self.write(Write::Send(event, Timing::Now));
     }
 
     /// Adds an event that readers get when it is [due](Due).
     pub fn send_later(&mut self, event: Event<'_>, due: Due) {
-        self.add(event, OwnedTiming::Later(due));
+        self.write(Write::Send(event, Timing::Later(&due)));
     }
 
     #[doc(hidden)]
-    pub fn send_timed(&mut self, event: Event<'_>, timing: Timing<'_>) {
-        match timing {
-            Timing::Now => self.send(event),
-            Timing::Expiring(time) => self.add(event, OwnedTiming::Expiring(time)),
-            Timing::Later(due) => self.send_later(event, due.clone()),
+    pub fn write(&mut self, write: Write<'_>) {
+        if let Err(error) = write.with_event(|event, timing| self.add(event, timing)) {
+            self.error.get_or_insert(error);
         }
     }
 
     /// Cancels the [timer](Due::named) with this name. It is no error if there is none, or if it has fired.
     pub fn cancel(&mut self, topic: &str, name: impl AsRef<[u8]>) {
-        if let Err(error) = Event::with_cancel(topic, name.as_ref(), |event| self.send(event)) {
-            self.error.get_or_insert(error);
-        }
+        self.write(Write::Cancel { topic, name: name.as_ref() });
     }
 
     /// Puts a row into a [table](crate::Table).
     pub fn put(&mut self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        Event::with_row(table, key.as_ref(), Some(value.as_ref()), |event| self.send(event));
+        self.write(Write::Put { table, key: key.as_ref(), value: value.as_ref(), expiry: None });
     }
 
     /// Like [`put`](Self::put), for a row that [expires](crate::Table::put_expiring).
@@ -165,18 +162,27 @@ impl Transaction {
         value: impl AsRef<[u8]>,
         expiry: impl Into<DueTime>,
     ) {
-        let timing = OwnedTiming::Expiring(expiry.into());
-        Event::with_row(table, key.as_ref(), Some(value.as_ref()), |event| self.add(event, timing));
+        self.write(Write::Put {
+            table,
+            key: key.as_ref(),
+            value: value.as_ref(),
+            expiry: Some(expiry.into()),
+        });
     }
 
     /// Deletes a row. It is no error if the key has none.
     pub fn delete(&mut self, table: &str, key: impl AsRef<[u8]>) {
-        Event::with_row(table, key.as_ref(), None, |event| self.send(event));
+        self.write(Write::Delete { table, key: key.as_ref() });
     }
 
-    fn add(&mut self, event: Event<'_>, timing: OwnedTiming) {
+    fn add(&mut self, event: Event<'_>, timing: Timing<'_>) {
+        let timing = match timing {
+            Timing::Now => OwnedTiming::Now,
+            Timing::Expiring(time) => OwnedTiming::Expiring(time),
+            Timing::Later(due) => OwnedTiming::Later(due.clone()),
+        };
         let attributes = event.attributes.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec()));
-        self.writes.push(Write {
+        self.writes.push(OwnedWrite {
             topic: event.topic.to_owned(),
             body: event.body.to_vec(),
             attributes: attributes.collect(),
@@ -228,7 +234,7 @@ impl Transaction {
         take: impl FnOnce(&[(Event<'_>, Timing<'_>)]) -> T,
     ) -> T {
         let count = self.writes.len().to_string();
-        let mut attributes: Vec<_> = self.writes.iter().map(Write::borrow_attributes).collect();
+        let mut attributes: Vec<_> = self.writes.iter().map(OwnedWrite::borrow_attributes).collect();
         if let Some(id) = &self.id
             && self.writes.first().is_some_and(|first| first.find_id().is_none())
         {
@@ -252,7 +258,7 @@ impl Transaction {
     }
 
     fn has_id(&self) -> bool {
-        self.id.is_some() || self.writes.first().and_then(Write::find_id).is_some()
+        self.id.is_some() || self.writes.first().and_then(OwnedWrite::find_id).is_some()
     }
 
     /// Checks everything but the contents of the writes.
@@ -264,7 +270,7 @@ impl Transaction {
         }
         let writes = self.writes.len();
         let conditions = self.conditions.len();
-        let id_of_first = self.writes.first().and_then(Write::find_id);
+        let id_of_first = self.writes.first().and_then(OwnedWrite::find_id);
         let id = self.id.as_deref().or(id_of_first);
         let problem = if !(1..=WRITES_MAX).contains(&writes) {
             format!("it has {writes} events, rows and timers; use 1 to {WRITES_MAX}")

@@ -19,10 +19,10 @@ use super::standby::Standby;
 use super::worker::Worker;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
-use crate::client::admin::{Admin, Pending};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
+use crate::client::requests::single::{Pending, Requester};
 use crate::protocol::client::ConsumerOpened;
 
 /// After this long without a turn, the leader may have seen 3 s of silence, because the last heartbeat can be a second older.
@@ -41,7 +41,7 @@ enum Mode {
 
 /// An unanswered question to the leader: which missing events may the consumer skip? Calls with a timeout of zero keep it here.
 struct PassingQuestion {
-    admin: Admin,
+    requester: Requester,
     pending: Pending,
     deadline: Deadline,
 }
@@ -191,11 +191,11 @@ impl Driver {
         let mut names = created.map(|(partition, _)| self.engine().requests.name_of(*partition));
         let cluster = self.leader.cluster().clone().with_timeout(DELETE_LIMIT);
         // If this fails, names without a position remain. They hold up nothing.
-        let _ = Admin::new(&cluster).and_then(|mut admin| {
-            names.try_for_each(|name| match admin.position_of(&name)? {
+        let _ = Requester::new(&cluster).and_then(|mut requester| {
+            names.try_for_each(|name| match requester.position_of(&name)? {
                 // Another program has created the consumer again.
                 Some(_) => Ok(()),
-                None => admin.delete_consumer(&name).map(drop),
+                None => requester.delete_consumer(&name).map(drop),
             })
         });
         self.leader.end(Error::UnknownConsumer { name: self.worker().name().to_owned(), is_deleted: true })

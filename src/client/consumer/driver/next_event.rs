@@ -14,10 +14,10 @@ use std::time::Duration;
 use super::{Driver, Mode, PassingQuestion};
 use crate::base::ids::Offset;
 use crate::client::admin::archive::Reader;
-use crate::client::admin::{Admin, Pending};
 use crate::client::consumer::engine::Deadline;
 use crate::client::consumer::readers::{Found, Readers};
 use crate::client::error::Error;
+use crate::client::requests::single::{Pending, Requester};
 use crate::entry::{Passing, partitions_in};
 
 /// A call with a short timeout waits this long for the leader to say what the consumer passes.
@@ -209,17 +209,17 @@ impl Driver {
         let question = self.passing_question.take();
         if !limit.is_zero() {
             let cluster = self.cluster().clone().with_timeout(limit.max(PASSING_TIMEOUT_MIN).min(timeout));
-            return Admin::new(&cluster)?.fetch_passing(self.worker().name(), open).map(Some);
+            return Requester::new(&cluster)?.fetch_passing(self.worker().name(), open).map(Some);
         }
         let mut question = match question {
             Some(question) => question,
             None => Box::new(PassingQuestion {
-                admin: Admin::new(self.cluster())?,
+                requester: Requester::new(self.cluster())?,
                 pending: Pending::default(),
                 deadline: self.leader.deadline_after(timeout),
             }),
         };
-        let passing = question.admin.poll_passing(&mut question.pending, self.worker().name(), open)?;
+        let passing = question.requester.poll_passing(&mut question.pending, self.worker().name(), open)?;
         if passing.is_none() {
             if self.leader.until(question.deadline).is_zero() {
                 return Err(Error::NoProgress { waiting: 1, waited: timeout });

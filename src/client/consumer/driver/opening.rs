@@ -1,7 +1,7 @@
 //! Waits for the leader's first assignment, and for the first subscription.
 //!
 //! So the call that opens a consumer already reports a refusal or deleted events. Meanwhile the driver opens the assigned partitions in the
-//! cluster, stores the start of new partitions, and moves the readers to the positions. The `Admin` only reads positions.
+//! cluster, stores the start of new partitions, and moves the readers to the positions. The `Requester` only reads positions.
 //!
 //! If another program works, this program *stands by*. A [`Standby`] then records how far this process reads the consumer's outputs. That
 //! shows after a takeover whether the program has built its state too early.
@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Driver;
-use crate::client::admin::Admin;
 use crate::client::consumer::readers::Readers;
 use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
 use crate::client::requests::queue::TURN_MAX;
+use crate::client::requests::single::Requester;
 use crate::entry::PARTITIONS;
 
 /// The interval in which a worker asks whether another one has stored the start of a new consumer.
@@ -25,12 +25,12 @@ impl Driver {
     pub fn wait_until_open(
         &mut self,
         readers: &mut Readers,
-        admin: &mut Admin,
+        requester: &mut Requester,
         standby: impl FnOnce() -> Arc<Standby>,
     ) -> Result<Option<Arc<Standby>>, Error> {
         self.wait_for_assignment()?;
         if self.engine().start.is_some() {
-            self.wait_for_creation(admin)?;
+            self.wait_for_creation(requester)?;
         }
         self.wait_for_subscription(readers)?;
         // The consumer is open, so from now on a node that refuses it only counts as unreachable.
@@ -69,10 +69,10 @@ impl Driver {
     /// Waits until all partitions have a position, whoever has them. If some began later, they would lack events.
     ///
     /// The program then forgets its start. Otherwise it would create the consumer again after a deletion.
-    fn wait_for_creation(&mut self, admin: &mut Admin) -> Result<(), Error> {
+    fn wait_for_creation(&mut self, requester: &mut Requester) -> Result<(), Error> {
         let deadline = self.leader.deadline_after(self.cluster().timeout);
         let name = self.worker().name().to_owned();
-        while !self.is_created(admin, &name)? {
+        while !self.is_created(requester, &name)? {
             if self.leader.until(deadline).is_zero() {
                 let text = format!("another worker has not stored where consumer '{name}' starts; try again");
                 return Err(Error::NotReady { text });
@@ -84,12 +84,12 @@ impl Driver {
         Ok(())
     }
 
-    fn is_created(&self, admin: &mut Admin, name: &str) -> Result<bool, Error> {
+    fn is_created(&self, requester: &mut Requester, name: &str) -> Result<bool, Error> {
         if self.worker().is_shared() {
-            return Ok(admin.positions_of(name)?.len() >= PARTITIONS);
+            return Ok(requester.positions_of(name)?.len() >= PARTITIONS);
         }
         let has_stored_start = self.engine().open_partitions() != 0 && self.leader.is_idle();
-        Ok(has_stored_start || admin.position_of(name)?.is_some())
+        Ok(has_stored_start || requester.position_of(name)?.is_some())
     }
 
     /// Waits until a node accepts the subscription, so that opening the consumer already reports deleted events.

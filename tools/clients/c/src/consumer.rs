@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, filter_list, free, open, put, text, timeout, to_ns
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::{Handle, none};
 use crate::publisher::with_event;
-use crate::rows::{data, with_row};
+use crate::rows::{data, read_cancel, read_delete, read_put};
 use crate::subscriber::{Shown, start_at};
 use crate::time::{due_of, time_of};
 use crate::types::{Bytes, Due, Options, Out, StoredEvent, Text};
@@ -367,7 +367,7 @@ extern "C" fn tercet_consumer_put(
     key: Bytes,
     value: Bytes,
 ) -> c_int {
-    add_output(consumer, place, |outputs| with_row(&table, &key, Some(&value), |event| outputs.send(event)))
+    add_output(consumer, place, |outputs| outputs.write(read_put(&table, &key, &value, None)?))
 }
 
 #[unsafe(no_mangle)]
@@ -391,7 +391,7 @@ extern "C" fn tercet_consumer_cancel(
     topic: Bytes,
     name: Bytes,
 ) -> c_int {
-    add_output(consumer, place, |outputs| outputs.cancel(topic.text().ok_or_else(bad_text)?, data(&name)?))
+    add_output(consumer, place, |outputs| outputs.write(read_cancel(&topic, &name)?))
 }
 
 #[unsafe(no_mangle)]
@@ -404,8 +404,7 @@ extern "C" fn tercet_consumer_put_expiring(
     expiry: Due,
 ) -> c_int {
     add_output(consumer, place, |outputs| {
-        let timing = client::Timing::Expiring(time_of(&expiry)?);
-        with_row(&table, &key, Some(&value), |event| outputs.send_timed(event, timing))
+        outputs.write(read_put(&table, &key, &value, Some(time_of(&expiry)?))?)
     })
 }
 
@@ -416,7 +415,7 @@ extern "C" fn tercet_consumer_delete(
     table: Bytes,
     key: Bytes,
 ) -> c_int {
-    add_output(consumer, place, |outputs| with_row(&table, &key, None, |event| outputs.send(event)))
+    add_output(consumer, place, |outputs| outputs.write(read_delete(&table, &key)?))
 }
 
 #[unsafe(no_mangle)]

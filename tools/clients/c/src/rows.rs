@@ -1,6 +1,6 @@
 //! Keys, values and rows from the arguments of a C function.
 
-use client::{Error, Event};
+use client::{DueTime, Error, Event, Write};
 
 use crate::error::{bad_input, bad_text};
 use crate::types::Bytes;
@@ -22,6 +22,18 @@ pub fn with_cancel<T>(
     send: impl FnOnce(Event<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
     Event::with_cancel(topic.text().ok_or_else(bad_text)?, data(name)?, send)?
+}
+
+pub fn read_put<'a>(table: &'a Bytes, key: &'a Bytes, value: &'a Bytes, expiry: Option<DueTime>) -> Result<Write<'a>, Error> {
+    Ok(Write::Put { table: table.text().ok_or_else(bad_text)?, key: data(key)?, value: data(value)?, expiry })
+}
+
+pub fn read_delete<'a>(table: &'a Bytes, key: &'a Bytes) -> Result<Write<'a>, Error> {
+    Ok(Write::Delete { table: table.text().ok_or_else(bad_text)?, key: data(key)? })
+}
+
+pub fn read_cancel<'a>(topic: &'a Bytes, name: &'a Bytes) -> Result<Write<'a>, Error> {
+    Ok(Write::Cancel { topic: topic.text().ok_or_else(bad_text)?, name: data(name)? })
 }
 
 /// A key, a value or a prefix.

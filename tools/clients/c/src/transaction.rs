@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, free, open, put};
 use crate::error::{bad_input, bad_text, guard};
 use crate::handle::none;
 use crate::publisher::with_event;
-use crate::rows::data;
+use crate::rows::{data, read_cancel, read_delete, read_put};
 use crate::time::{due_of, time_of};
 use crate::types::{Bytes, Committed, Condition, Out, Write};
 
@@ -56,7 +56,6 @@ fn add_condition(transaction: &mut Transaction, condition: &Condition) -> Result
 fn add_write(transaction: &mut Transaction, write: &Write) -> Result<(), Error> {
     let Write { kind, topic, key, body, options, due, reserved } = write;
     check_reserved(reserved)?;
-    let name = topic.text().ok_or_else(bad_text)?;
     let has_time = due.kind != 0 || due.ns != 0 || is_given(&due.name);
     match *kind {
         SEND if key.size > 0 => {
@@ -84,10 +83,9 @@ fn add_write(transaction: &mut Transaction, write: &Write) -> Result<(), Error> 
                 Ok(())
             });
         }
-        PUT if has_time => transaction.put_expiring(name, data(key)?, data(body)?, time_of(due)?),
-        PUT => transaction.put(name, data(key)?, data(body)?),
-        DELETE => transaction.delete(name, data(key)?),
-        CANCEL => transaction.cancel(name, data(key)?),
+        PUT => transaction.write(read_put(topic, key, body, has_time.then(|| time_of(due)).transpose()?)?),
+        DELETE => transaction.write(read_delete(topic, key)?),
+        CANCEL => transaction.write(read_cancel(topic, key)?),
         _ => return Err(bad_input("its kind must be TERCET_WRITE_SEND, _PUT, _DELETE or _CANCEL")),
     }
     Ok(())

@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError};
 
-use client::{Batch, Error};
+use client::{Batch, Error, Timing, Write};
 use pyo3::prelude::*;
 
 use crate::call::call;
 use crate::error::{describe, to_exception};
 use crate::event::{Data, Options};
 use crate::selection::Time;
-use crate::time::{Delay, Expiry, due_of, timing_of};
+use crate::time::{Delay, Expiry, due_of};
 
 /// The events that a consumer publishes for one event. They are written together with its position, or not at
 /// all. If a call raises an exception, the attempt fails and stores nothing, even if you catch the exception.
@@ -83,6 +83,10 @@ impl Outputs {
         }
     }
 
+    fn write(&self, write: Write<'_>) -> PyResult<()> {
+self.with(|outputs| outputs.write(write)).map_err(to_exception)
+}
+
     fn with<T>(&self, work: impl FnOnce(&mut client::Outputs) -> Result<T, Error>) -> Result<T, Error> {
         let result = match &self.0 {
             Owner::Event(attempt) => attempt.lock()?.as_mut().map(work),
@@ -116,7 +120,7 @@ impl Outputs {
     ) -> PyResult<()> {
         let options = Options { attributes, priority, timestamp_ns };
         options
-            .with_event(topic, &body, |event| self.with(|outputs| outputs.send(event)).map_err(to_exception))
+            .with_event(topic, &body, |event| self.write(Write::Send(event, Timing::Now)))
     }
 
     /// The value of a key in the consumer's `state`, or `None`. It includes all earlier puts, but not those of
@@ -145,28 +149,26 @@ impl Outputs {
         let options = Options { attributes, priority, timestamp_ns };
         let due = due_of(after, at, name)?;
         options.with_event(topic, &body, |event| {
-            self.with(|outputs| outputs.send_later(event, due)).map_err(to_exception)
+            self.write(Write::Send(event, Timing::Later(&due)))
         })
     }
 
     /// Cancels the timer with this name. It may have fired after the event that the program handles, so the
     /// handler of the delayed event must check its state.
     fn cancel(&self, topic: &str, name: Data<'_>) -> PyResult<()> {
-        self.with(|outputs| outputs.cancel(topic, name.0)).map_err(to_exception)
-    }
+self.write(Write::Cancel { topic, name: &name.0 })
+}
 
     /// Adds an event that puts a row into a table. `expire` is as for `Table.put`, and not for the `state`.
     #[pyo3(signature = (table, key, value, *, expire=None))]
     fn put(&self, table: &str, key: Data<'_>, value: Data<'_>, expire: Option<Expiry>) -> PyResult<()> {
-        let send =
-            |event: client::Event<'_>| self.with(|outputs| outputs.send_timed(event, timing_of(expire)));
-        client::Event::with_row(table, &key.0, Some(&value.0), send).map_err(to_exception)
-    }
+self.write(Write::Put { table, key: &key.0, value: &value.0, expiry: expire.map(|expire| expire.0) })
+}
 
     /// Adds an event that deletes a row.
     fn delete(&self, table: &str, key: Data<'_>) -> PyResult<()> {
-        self.with(|outputs| outputs.delete(table, key.0)).map_err(to_exception)
-    }
+self.write(Write::Delete { table, key: &key.0 })
+}
 
     /// For `_failed_calls.py`.
     fn _note_failed_call(&self, error: Bound<'_, PyAny>) {

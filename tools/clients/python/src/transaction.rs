@@ -2,6 +2,7 @@
 
 use std::sync::OnceLock;
 
+use client::Write;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyType};
@@ -126,11 +127,8 @@ impl Transaction {
     /// Puts a row into a table. `expire` is as for `Table.put`.
     #[pyo3(signature = (table, key, value, *, expire=None))]
     fn put(&mut self, table: &str, key: Data<'_>, value: Data<'_>, expire: Option<Expiry>) {
-        match expire {
-            Some(Expiry(time)) => self.transaction.put_expiring(table, key.0, value.0, time),
-            None => self.transaction.put(table, key.0, value.0),
-        }
-    }
+self.transaction.write(Write::Put { table, key: &key.0, value: &value.0, expiry: expire.map(|expire| expire.0) });
+}
 
     /// Deletes a row. It is no error if the key has no row.
     fn delete(&mut self, table: &str, key: Data<'_>) {

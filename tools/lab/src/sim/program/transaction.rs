@@ -85,7 +85,7 @@ fn build(call: &Call, number: usize) -> Transaction {
     let number = number.to_string();
     let mut add = |event: Event<'_>, timing| {
         let attributes = [event.attributes, &[(CALL_ATTRIBUTE, number.as_bytes())]].concat();
-        transaction.send_timed(event.with_attributes(&attributes), timing);
+        transaction.write(tercet::Write::Send(event.with_attributes(&attributes), timing));
     };
     let text = call.value.to_string();
     let value = Some(text.as_bytes());
