@@ -11,6 +11,9 @@ mod base;
 mod entry;
 #[path = "../../src/protocol/mod.rs"]
 mod protocol;
+#[cfg(test)]
+#[path = "../../tests/seeded/mod.rs"]
+mod seeded;
 #[path = "../../src/stream/mod.rs"]
 mod stream;
 
@@ -22,11 +25,11 @@ use base::ids::{
 };
 use entry::{
     BatchAccumulator, BatchLimits, Configuration, Durability, Entry, EventParts, Member, ProducerRef,
-    SealContext, encode_configuration, encode_event, encode_open_producer,
+    SealContext, TopicFilter, encode_configuration, encode_event, encode_open_producer,
 };
 use protocol::client::{ClientMessage, Publish};
 use protocol::frame::split_frame;
-use stream::{Admit, Cursor, Producers, TopicFilter};
+use stream::{Admit, Cursor, Producers};
 
 const EVENTS: usize = 64;
 const BODY: [u8; 512] = [b'x'; 512];

@@ -13,7 +13,7 @@ use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};
 use crate::metrics::{Counter, Counters};
 use crate::protocol::frame::RefuseCode;
-use crate::protocol::peer::{PeerFrame, PeerHelloReply};
+use crate::protocol::peer::{PeerFrame, PeerHelloReply, decode_frame};
 
 /// The bytes that one turn reads. With `FRAMES_LIMIT`, this keeps a fast peer from delaying the thread's other agents.
 const READ_BUDGET: usize = 1 << 20;
@@ -136,26 +136,23 @@ impl<N: Net> AckReceiver<N> {
         while frames < FRAMES_LIMIT && self.held.is_none() {
             let next = connection.next_frame(self.group).map_err(|error| error.to_string())?;
             let Some((frame, consumed)) = next else { break };
-            let body =
-                match self.stream.protocol.decode_peer_frame(frame).map_err(|error| error.to_string())? {
-                    PeerFrame::Raft { message, prev_chain, entries, .. } => {
-                        PeerMessageBody::Raft { message, prev_chain, entries }
-                    }
-                    PeerFrame::Repair { message, entries, .. } => {
-                        PeerMessageBody::Repair { message, entries }
-                    }
-                    PeerFrame::Report { report, .. } => PeerMessageBody::Report(report, self.stream.start),
-                    PeerFrame::Checkpoint { chunk, bytes, .. } => {
-                        PeerMessageBody::Checkpoint { chunk, bytes: bytes.to_vec() }
-                    }
-                    // The peer checks this node's start after this node has accepted its dial. So this refusal can follow the handshake.
-                    PeerFrame::HelloReply(PeerHelloReply::Refuse {
-                        code: RefuseCode::RolledBack, ..
-                    }) => PeerMessageBody::RolledBack,
-                    PeerFrame::Hello(_) | PeerFrame::HelloReply(_) | PeerFrame::Addresses(_) => {
-                        return Err("a handshake frame after the handshake".to_owned());
-                    }
-                };
+            let body = match decode_frame(self.stream.protocol, frame).map_err(|error| error.to_string())? {
+                PeerFrame::Raft { message, prev_chain, entries, .. } => {
+                    PeerMessageBody::Raft { message, prev_chain, entries }
+                }
+                PeerFrame::Repair { message, entries, .. } => PeerMessageBody::Repair { message, entries },
+                PeerFrame::Report { report, .. } => PeerMessageBody::Report(report, self.stream.start),
+                PeerFrame::Checkpoint { chunk, bytes, .. } => {
+                    PeerMessageBody::Checkpoint { chunk, bytes: bytes.to_vec() }
+                }
+                // The peer checks this node's start after this node has accepted its dial. So this refusal can follow the handshake.
+                PeerFrame::HelloReply(PeerHelloReply::Refuse { code: RefuseCode::RolledBack, .. }) => {
+                    PeerMessageBody::RolledBack
+                }
+                PeerFrame::Hello(_) | PeerFrame::HelloReply(_) | PeerFrame::Addresses(_) => {
+                    return Err("a handshake frame after the handshake".to_owned());
+                }
+            };
             self.counters.frames_received.increment();
             let message = PeerMessage { incarnation: self.stream.incarnation, body };
             if let Err(back) = self.rings.to_batcher.push(message) {

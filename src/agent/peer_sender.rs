@@ -21,6 +21,7 @@ use crate::metrics::{Counter, Counters};
 use crate::protocol::frame::Protocol;
 use crate::protocol::peer::{
     AppendHeader, encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
+    encode_report,
 };
 
 /// Bytes that may wait for the socket. Above that, commands stay in the ring.
@@ -195,7 +196,7 @@ fn queue<S: NetStream>(
             connection.outbox.push_with(|out| encode_message(group, &message, out));
         }
         SenderCommand::Report(report) => {
-            connection.outbox.push_with(|out| protocol.encode_report(&report, group, out))
+            connection.outbox.push_with(|out| encode_report(protocol, &report, group, out))
         }
         SenderCommand::Checkpoint { chunk, image, end } => {
             let bytes = &image[chunk.position as usize..end];

@@ -338,7 +338,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(proptest::test_runner::Config { cases: 3000, ..crate::base::prng::seeded() })]
+        #![proptest_config(proptest::test_runner::Config { cases: 3000, ..crate::seeded::seeded() })]
 
         /// Here an age is a number of offsets.
         #[test]

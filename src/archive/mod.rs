@@ -41,7 +41,7 @@ use std::sync::Arc;
 use self::catalog::{Catalog, File, LogCheck};
 pub use self::clean::ErasureLimits;
 pub use self::file::{Block, FileHeader, FileName};
-pub use self::keep_filter::{Erased, KeepFilter, Selection, any_selection, list_selectors};
+pub use self::keep_filter::KeepFilter;
 use self::log_times::Moment;
 pub use self::origins::{ForeignFiles, Origins, delete_marks};
 use self::read::Opened;

@@ -17,10 +17,9 @@ use super::keep_filter::Removal;
 use super::runs::{Archived, RunWriter};
 use crate::base::clock::CLOCK_ERROR_NS_MAX;
 use crate::base::ids::Offset;
-use crate::entry::{ArchivedTopics, NEVER, Span};
+use crate::entry::{ArchivedTopics, NEVER, Span, TopicFilter};
 use crate::log::{Disk, DiskError};
 use crate::protocol::archive::{Piece, PieceRequest};
-use crate::stream::TopicFilter;
 
 /// The number of files whose directories stay in memory.
 const OPENED_MAX: usize = 16;

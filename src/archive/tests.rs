@@ -7,9 +7,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use super::step::Syncing;
-use super::{
-    ARCHIVE_NAME, Archive, ArchiveLimits, Archived, Erased, ErasureLimits, FileName, RunWriter, Step,
-};
+use super::{ARCHIVE_NAME, Archive, ArchiveLimits, Archived, ErasureLimits, FileName, RunWriter, Step};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, Sequence};
 use crate::entry::{
@@ -18,6 +16,7 @@ use crate::entry::{
 };
 use crate::log::RealDisk;
 use crate::protocol::archive::{ErasureHash, Piece, PieceRequest};
+use crate::protocol::erased::Erased;
 
 /// The Unix time at log time zero.
 const EPOCH_NS: u64 = 1_000_000 * NS_PER_S;

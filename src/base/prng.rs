@@ -73,15 +73,6 @@ impl Prng {
     }
 }
 
-/// The settings of a property test. Every run has the same cases, unless `PROPTEST_RNG_SEED` is set.
-#[cfg(test)]
-pub(crate) fn seeded() -> proptest::test_runner::Config {
-    use proptest::test_runner::{Config, RngSeed};
-    let config = Config { failure_persistence: None, ..Config::default() };
-    let rng_seed = if config.rng_seed == RngSeed::Random { RngSeed::Fixed(1) } else { config.rng_seed };
-    Config { rng_seed, ..config }
-}
-
 #[cfg(test)]
 mod tests {
     use super::Prng;

@@ -5,8 +5,8 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::base::text::shown;
-use crate::entry::{explain_foreign_wildcard, validate_name};
-use crate::stream::{ClientPermissions, Clients, TopicFilter};
+use crate::entry::{TopicFilter, explain_foreign_wildcard, validate_name};
+use crate::stream::{ClientPermissions, Clients};
 
 /// The keys of a client's table.
 const KEYS: [&str; 5] = ["admin", "publish", "read", "producers", "certificates"];

@@ -28,8 +28,7 @@ mod tests;
 #[cfg(test)]
 mod tests_errors;
 
-/// A configuration file with all settings.
-pub const EXAMPLE: &str = include_str!("example.toml");
+pub use crate::base::settings::EXAMPLE;
 
 pub use builder::SettingsBuilder;
 pub use clients::{explain_foreign_wildcards, parse_clients};

@@ -69,7 +69,7 @@ peer = "127.0.0.1:9101"           # for the other nodes
 #[test]
 fn example_file_follows_from_the_table() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let file = root.join("src/config/example.toml");
+    let file = root.join("src/base/settings/example.toml");
     let page = root.join("docs/REFERENCE.md");
     let text = fs::read_to_string(&page).unwrap();
     let (before, rest) = text.split_once("```toml\n").unwrap();

@@ -30,6 +30,7 @@ mod dead_letter;
 mod error;
 mod event;
 mod events;
+mod filter;
 mod header;
 mod id_rules;
 mod log_history;
@@ -77,6 +78,7 @@ pub use event::{
     encode_event, encoded_event_bytes, next_checked, parse_event, raw_events, set_sequences,
 };
 pub use events::{EventIdentity, Events, EventsView, ProducerRef, ProducersView};
+pub use filter::{FilterError, TopicFilter};
 pub use header::{
     ENTRY_BYTES_MIN, ENTRY_MAGIC, ENTRY_VERSION, ENTRY_VERSION_MAX, EntryHeader, EntryKind, TRAILER_BYTES,
     TRAILER_MAGIC, chain64,

@@ -168,7 +168,7 @@ fn events_need_no_allocation() {
 }
 
 proptest! {
-    #![proptest_config(crate::base::prng::seeded())]
+    #![proptest_config(crate::seeded::seeded())]
 
     #[test]
     fn fits_predicts_the_result_of_push(

@@ -89,7 +89,7 @@ fn assert_header(header: &EntryHeader, context: &SealContext) {
 }
 
 proptest! {
-    #![proptest_config(crate::base::prng::seeded())]
+    #![proptest_config(crate::seeded::seeded())]
 
     #[test]
     fn events_round_trip(event in owned_event(), behind in prop::collection::vec(any::<u8>(), 0..20)) {

@@ -282,7 +282,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    #![proptest_config(crate::base::prng::seeded())]
+    #![proptest_config(crate::seeded::seeded())]
 
     #[test]
     fn bytes_are_sent_once_and_in_order(

@@ -11,7 +11,10 @@
 
 pub mod archive;
 pub mod client;
+#[cfg(feature = "node")]
+pub mod erased;
 pub mod frame;
 #[cfg(feature = "node")]
 pub mod peer;
 mod previous;
+mod stored;

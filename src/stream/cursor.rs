@@ -7,7 +7,7 @@ use crate::entry::{
     AttributeFilter, EntryError, EntryHeader, EntryKind, EntryView, EventView, Events, KEY_ATTRIBUTE,
 };
 
-use super::topics::TopicFilter;
+use crate::entry::TopicFilter;
 
 /// The next offset and the topic filter of a subscriber. Delivery and the reader use it to skip entries without matching events.
 /// Delivery also selects single events with it, for clients that don't get whole entries.

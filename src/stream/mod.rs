@@ -34,7 +34,6 @@ mod runs;
 mod state;
 mod sums;
 mod term_starts;
-mod topics;
 
 #[cfg(test)]
 mod tests;
@@ -59,4 +58,3 @@ pub use producers::{
 };
 pub use state::{LAYOUTS, StateError};
 pub use term_starts::{TermStart, TermStarts};
-pub use topics::{FilterError, TopicFilter};

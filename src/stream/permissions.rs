@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::topics::TopicFilter;
-use crate::entry::{DELETED_TOPICS_TABLE, RETRY_SUFFIX, consumer_of, strip_later};
+use crate::entry::{DELETED_TOPICS_TABLE, RETRY_SUFFIX, TopicFilter, consumer_of, strip_later};
 
 /// What the clients file says about one client.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -3,8 +3,9 @@
 use crate::base::ids::{Offset, ProducerId};
 use crate::entry::Entry;
 
+use super::Cursor;
 use super::tests_kit::{SECOND, TestLog};
-use super::{Cursor, FilterError, TopicFilter};
+use crate::entry::{FilterError, TopicFilter};
 
 const TOPICS: [&str; 4] = ["orders.eu", "orders.us", "quakes", "orders"];
 

@@ -494,7 +494,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(Config { cases: 96, ..crate::base::prng::seeded() })]
+    #![proptest_config(Config { cases: 96, ..crate::seeded::seeded() })]
 
     #[test]
     fn random_histories_agree_with_model(steps in proptest::collection::vec(step(40), 1..120)) {

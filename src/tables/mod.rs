@@ -31,13 +31,12 @@ use crate::base::limits::{
 };
 use crate::base::prefetch::prefetch_shared;
 use crate::entry::{
-    ClockTimes, DueClock, Entry, EventView, KEY_ATTRIBUTE, RowChange, RowTime, encode_delayed, parse_event,
-    strip_later, validate_topic,
+    ClockTimes, DueClock, Entry, EventView, KEY_ATTRIBUTE, RowChange, RowTime, TopicFilter, encode_delayed,
+    parse_event, strip_later, validate_topic,
 };
 use crate::protocol::client::{
     DuePlace, EMPTY_PAGE, ReadKind, Record, RecordHead, RowDue, RowRef, TableSize, encode_list, encode_page,
 };
-use crate::stream::TopicFilter;
 
 /// The first byte of a saved state.
 const STATE_VERSION: u8 = 1;

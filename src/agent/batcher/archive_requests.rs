@@ -9,13 +9,12 @@ use super::members::ConfigurationChange;
 use super::retention::{Handled, Readers, describe_permissions};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
-use crate::archive::list_selectors;
 use crate::base::clock::Clock;
-use crate::entry::{Passing, explain_loss};
+use crate::entry::{Passing, TopicFilter, explain_loss};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
+use crate::protocol::erased::list_selectors;
 use crate::protocol::frame::Protocol;
-use crate::stream::TopicFilter;
 use std::sync::Arc;
 
 impl<C: Clock> Batcher<C> {

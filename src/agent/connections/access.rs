@@ -19,12 +19,13 @@ use crate::base::status::{StatusText, TextKind};
 use crate::base::text::shown;
 use crate::base::tls::Certificate;
 use crate::entry::{
-    DEAD_LETTER_SUFFIX, EventView, ID_ATTRIBUTE, RETRIES_PREFIX, RETRY_SUFFIX, split_partition, strip_later,
+    DEAD_LETTER_SUFFIX, EventView, ID_ATTRIBUTE, RETRIES_PREFIX, RETRY_SUFFIX, TopicFilter, split_partition,
+    strip_later,
 };
 use crate::net::{Credentials, SharedCredentials};
 use crate::protocol::client::{ClientMessage, Opening, Permission, Purpose};
 use crate::protocol::frame::kind;
-use crate::stream::{ClientPermissions, Clients, TopicFilter};
+use crate::stream::{ClientPermissions, Clients};
 
 /// The notes of logged uses and refusals are cleared at this size. Clearing them only repeats some log messages.
 const SEEN_MAX: usize = 4096;

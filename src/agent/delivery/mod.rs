@@ -28,10 +28,9 @@ use super::rings::{DeliveryNotice, DeliveryRings};
 use crate::base::ids::{LogIndex, Offset, Term};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};
-use crate::entry::LogHistory;
+use crate::entry::{LogHistory, TopicFilter};
 use crate::metrics::{Counters, names};
 use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage};
-use crate::stream::TopicFilter;
 
 use self::erasures::Erasures;
 use self::reads::{Asker, OpenRead, Reads};

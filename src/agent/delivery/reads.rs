@@ -15,8 +15,8 @@ use crate::agent::rings::commands::ConnectionId;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Net;
+use crate::entry::TopicFilter;
 use crate::protocol::client::{RequestErrorCode, ServerMessage, SubscriptionError, SubscriptionErrorCode};
-use crate::stream::TopicFilter;
 
 const NOT_ARCHIVED: &str =
     "its archive lacks this event, and copies it if another node has it; see `tercet topic keep`";

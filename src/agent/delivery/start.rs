@@ -11,12 +11,12 @@ use super::subscription::Subscription;
 use crate::agent::rings::archive_rules::CommittedRules;
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::base::net::Net;
-use crate::entry::{AttributeFilter, LogHistory, Passing, Stored, explain_loss};
+use crate::entry::{AttributeFilter, LogHistory, Passing, Stored, TopicFilter, explain_loss};
 use crate::protocol::client::{
     ServerMessage, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode,
 };
 use crate::protocol::frame::Protocol;
-use crate::stream::{Cursor, TopicFilter};
+use crate::stream::Cursor;
 
 pub(super) const BAD_FILTER: &str = "invalid filter: use a topic, or a prefix that ends with '*'";
 const BELOW_LOG_START: &str = "retention has removed the next events of this subscription";

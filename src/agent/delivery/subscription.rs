@@ -14,10 +14,12 @@ use crate::agent::rings::cold_reads::Found;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::base::limits::BATCH_EVENTS_MAX;
-use crate::entry::{AttributeFilter, Entry, EntryError, EntryView, EventView, LogHistory, Passing, Retry};
+use crate::entry::{
+    AttributeFilter, Entry, EntryError, EntryView, EventView, LogHistory, Passing, Retry, TopicFilter,
+};
 use crate::net::OutQueue;
 use crate::protocol::client::{Entries, EventRun, Events, ServerMessage};
-use crate::stream::{Cursor, TopicFilter};
+use crate::stream::Cursor;
 
 /// At the end of the log, `progress` follows the last frame after this time.
 const PROGRESS_AFTER_FRAME_NS: u64 = 10 * NS_PER_MS;

@@ -33,10 +33,9 @@ use crate::archive::Archive;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Readiness;
-use crate::entry::{CopiedList, Entry, EntryView, NEVER, Passing, Place};
+use crate::entry::{CopiedList, Entry, EntryView, NEVER, Passing, Place, TopicFilter};
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
 use crate::metrics::{Counters, names};
-use crate::stream::TopicFilter;
 
 /// Size and interval of the background reads: at most 100 MB a second.
 const SCRUB_BYTES: u64 = 1 << 20;

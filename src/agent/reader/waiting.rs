@@ -15,10 +15,9 @@ use crate::agent::rings::cold_reads::ColdReadError;
 use crate::agent::rings::commands::{SearchedConsumer, WaitingSearch};
 use crate::archive::KeepFilter;
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{EntryView, EventView, Retry, consumer_of, partition_of, split_partition};
+use crate::entry::{EntryView, EventView, Retry, TopicFilter, consumer_of, partition_of, split_partition};
 use crate::log::{Disk, ListHeader};
 use crate::protocol::client::Waiting;
-use crate::stream::TopicFilter;
 
 /// If more consumers are remembered, all are forgotten, and their searches restart from their positions.
 const REMEMBERED_MAX: usize = 1 << 17;

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use crate::agent::connections::access::LimitedClient;
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{AttributeFilter, Entry, Passing};
+use crate::entry::{AttributeFilter, Entry, Passing, TopicFilter};
 use crate::log::{Corruption, ReadError};
-use crate::stream::TopicFilter;
 
 /// Delivery to reader: search the committed log.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -16,7 +16,8 @@ use crate::base::ids::{
 };
 use crate::base::status::StatusText;
 use crate::entry::{
-    Configuration, CopiedList, Entry, EventView, LogBase, Member, Passing, Place, RowChange, Span, check_key,
+    Configuration, CopiedList, Entry, EventView, LogBase, Member, Passing, Place, RowChange, Span,
+    TopicFilter, check_key,
 };
 use crate::log::{
     CheckpointRequest, DiskErrorKind, Pin, PurgeRequest, Purged, ReadError, ReplacedLog, ReservePlan,
@@ -32,7 +33,6 @@ use crate::protocol::client::{
 use crate::protocol::frame::{Frame, FrameHeader, Protocol};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
 use crate::raft::Message;
-use crate::stream::TopicFilter;
 use crate::stream::{ClockStep, StepQuestion};
 
 /// A client connection in the dispatcher's table. The generation changes when a slot is reused, so a late reply never

@@ -13,7 +13,6 @@ use std::io::{self, Read};
 
 use twox_hash::XxHash3_64;
 
-use crate::archive::list_selectors;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::checksum::{crc32, fold64};
 use crate::base::clock::NS_PER_S;
@@ -22,6 +21,7 @@ use crate::base::layout::{Layout, layout};
 use crate::base::limits::STORED_REPLIES_BYTES_MAX as BYTES_MAX;
 use crate::entry::{Erasure, EventView, ID_ATTRIBUTE, KEY_ATTRIBUTE, REPLY_ATTRIBUTE};
 use crate::protocol::client::{AckKind, ReplyKind, ReplyView};
+use crate::protocol::erased::list_selectors;
 
 /// Choosing the replies to drop takes time, so this much is freed at once.
 const FREED_BYTES: usize = BYTES_MAX / 16;
@@ -323,8 +323,8 @@ impl StoredReplies {
 #[cfg(test)]
 mod tests {
     use super::{AckKind, Call, Erasure, Offset, ProducerId, ReplyKind, ReplyView, Sequence, StoredReplies};
-    use crate::archive::Erased;
     use crate::base::ids::LogIndex;
+    use crate::protocol::erased::Erased;
 
     /// In these tests, a call's sequence is also its offset.
     fn call(sequence: u64, first_missing: u64) -> Call<'static> {

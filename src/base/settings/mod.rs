@@ -1,5 +1,5 @@
 //! The table of all settings of a node except `nodes`. Everything else follows from it: the structs below, how the module `config` reads,
-//! checks and writes settings, the environment variables, and `src/config/example.toml`.
+//! checks and writes settings, the environment variables, and `example.toml`.
 //!
 //! A row is `"key" field: type = default, format, "help";`. The format says how the value is written, and which values are
 //! valid. Checks of several settings together are in `src/config/validate.rs`. A setting that most nodes don't need has
@@ -31,6 +31,9 @@ use super::limits::{
 const HOUR_NS: u64 = 3_600 * NS_PER_S;
 const YEAR_NS: u64 = 366 * 24 * HOUR_NS;
 
+/// A configuration file with all settings.
+pub const EXAMPLE: &str = include_str!("example.toml");
+
 settings! {
     /// The settings of a node. Read them with [`Settings::from_file`] or [`Settings::from_toml`].
     ///
@@ -38,7 +41,7 @@ settings! {
     ///
     /// ```
     /// let settings = tercet::Settings::from_toml(r#"
-    #[doc = include_str!("../../config/example.toml")]
+    #[doc = include_str!("example.toml")]
     /// "#)?;
     /// # Ok::<(), tercet::NodeError>(())
     /// ```

@@ -12,8 +12,8 @@ use super::{
     RequestError, Writer, response,
 };
 use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX};
-use crate::base::prng::seeded;
 use crate::entry::ID_ATTRIBUTE;
+use crate::seeded::seeded;
 
 fn encode(record: &Record<'_>) -> Vec<u8> {
     let mut writer = BatchWriter::default();

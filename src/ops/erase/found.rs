@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Rows, Target};
-use crate::archive::{Erased, Selection, any_selection};
 use crate::base::ids::Offset;
 use crate::base::limits::ATTRIBUTES_BYTES_MAX;
 use crate::client::{Cluster, Error, LogEnd, Read, ReadFrom, StartAt, StoredEvent, Until};
@@ -19,6 +18,7 @@ use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, NEVER, RETRY_ATTRIBUTE, Span,
     TIMERS_PRODUCER, consumer_of, partition_of, split_partition,
 };
+use crate::protocol::erased::{Erased, Selection, any_selection};
 
 const WHOLE_LOG: Span = Span::new(Offset(1), NEVER);
 

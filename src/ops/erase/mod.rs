@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 pub use self::found::{Found, visit_events};
 pub use self::rows::Rows;
-use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::client::{ArchiveChange, ArchiveReport, ArchiveState, Cluster, Error};
 use crate::entry::{Erasure, LATER_PREFIX, NEVER, validate_topic};
+use crate::protocol::erased::Erased;
 
 /// Programs can write rows again while they are deleted.
 const ROUNDS_MAX: usize = 8;

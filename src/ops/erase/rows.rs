@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::Target;
-use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::client::{Cluster, Error, Table};
 use crate::entry::{check_key, consumer_of};
+use crate::protocol::erased::Erased;
 
 /// A row or a timer in one of its versions.
 pub struct Version {

@@ -21,8 +21,7 @@ use crate::base::ids::Offset;
 use crate::base::text::shown;
 use crate::base::units::counted;
 use crate::client::{Cluster, Error, ErrorKind, Publisher, Row, StartAt, StoredEvent, Subscriber};
-use crate::entry::{RETRIES_PREFIX, RETRY_SUFFIX, RowChange, consumer_of};
-use crate::stream::TopicFilter;
+use crate::entry::{RETRIES_PREFIX, RETRY_SUFFIX, RowChange, TopicFilter, consumer_of};
 
 /// The values of the rows. Only an earlier release can have left a letter of which nothing shows whether it was retried.
 const DONE: &[u8] = b"done";

@@ -17,8 +17,7 @@ use crate::base::ids::{
     COUNTER_MAX, ClusterId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
 };
 use crate::base::status::{StatusText, TextKind};
-use crate::entry::Durability;
-use crate::entry::Passing;
+use crate::entry::{Durability, Passing};
 use crate::protocol::frame::{
     FrameWriter, HelloFlags, Protocol, ProtocolOffer, RefuseCode, kind, split_frame,
 };
@@ -637,7 +636,7 @@ pub(super) fn raw_frame(kind: u8, fixed: &[u8], tail: &[u8]) -> Vec<u8> {
 }
 
 proptest! {
-    #![proptest_config(crate::base::prng::seeded())]
+    #![proptest_config(crate::seeded::seeded())]
 
     #[test]
     fn every_client_message_round_trips(message in client_message(), group in any::<u16>()) {
@@ -702,7 +701,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(crate::base::prng::seeded())]
+    #![proptest_config(crate::seeded::seeded())]
 
     #[test]
     fn requests_survive_the_previous_protocol(message in prop_oneof![client_message(), consumer_request()]) {

@@ -173,7 +173,7 @@ fn refuse_codes_round_trip() {
 }
 
 proptest! {
-    #![proptest_config(crate::base::prng::seeded())]
+    #![proptest_config(crate::seeded::seeded())]
 
     #[test]
     fn pitfall_51_arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {

@@ -28,7 +28,6 @@ pub struct CheckpointChunk {
 }
 
 wire_struct!(CheckpointChunk { term, id, base, total_bytes, position });
-wire_struct!(LogBase { id, chain, next_offset, log_time_ns });
 
 /// Appends the header and the fixed part. The caller then sends exactly `chunk_bytes` of the checkpoint.
 ///

@@ -12,6 +12,7 @@
 
 mod checkpoint;
 mod hello;
+mod previous;
 mod raft;
 mod repair;
 mod report;
@@ -20,6 +21,7 @@ pub use checkpoint::{CHECKPOINT_CHUNK_BYTES_MAX, CheckpointChunk, encode_checkpo
 pub use hello::{
     KnownPeer, PEER_MAGIC, PeerAddress, PeerAddresses, PeerExpectation, PeerHello, PeerHelloReply,
 };
+pub use previous::{decode_frame, encode_report};
 pub use raft::{
     APPEND_ENTRIES_MAX, APPEND_ENTRY_BYTES_MAX, AppendHeader, encode_append_header, encode_message,
 };

@@ -3,7 +3,7 @@
 //! Most report a fact that only the sender knows: its clock, disk space, retention settings or the progress of its service. The
 //! others transfer archived events, topic lists and parts of snapshots. This file sends and stores nothing.
 
-use crate::base::bytes::{ByteReader, ByteWriter};
+use crate::base::bytes::ByteWriter;
 use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, StartId};
 use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
 use crate::base::service::ServiceCondition;
@@ -44,9 +44,6 @@ wire_messages! {
         SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as bytes(STATE_PART_BYTES_MAX) },
     }
 }
-
-wire_struct!(Place { index, offset, chain });
-wire_struct!(CopiedList { start, end, rows: bytes(CopiedList::ROWS_BYTES_MAX) });
 
 /// The space that the sender's log can grow into.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -116,38 +113,6 @@ pub struct VoteReport {
 }
 
 wire_struct!(VoteReport { abstains, vote });
-
-impl Field<'_> for Option<u64> {
-    fn put(&self, out: &mut impl ByteWriter) {
-        self.is_some().put(out);
-        self.iter().for_each(|value| value.put(out));
-    }
-
-    fn read(f: &mut Fields<'_>, name: &'static str) -> Result<Self, ProtocolError> {
-        f.bool(name)?.then(|| f.u64(name)).transpose()
-    }
-}
-
-impl Field<'_> for ServiceCondition {
-    fn put(&self, out: &mut impl ByteWriter) {
-        out.put_u8(*self as u8);
-    }
-
-    fn read(f: &mut Fields<'_>, name: &'static str) -> Result<Self, ProtocolError> {
-        f.code(name, |code| Self::from_code(code.into()))
-    }
-}
-
-impl Field<'_> for StatePart {
-    fn put(&self, out: &mut impl ByteWriter) {
-        out.put(&self.encode());
-    }
-
-    fn read(f: &mut Fields<'_>, name: &'static str) -> Result<Self, ProtocolError> {
-        let mut reader = ByteReader::new(f.take(name, Self::BYTES)?);
-        Self::parse(&mut reader).map_err(|_| f.bad_field(name, 0))
-    }
-}
 
 impl Report {
     /// Appends the report as one frame.

@@ -289,7 +289,7 @@ fn pitfall_51_damaged_copies_are_rejected() {
 }
 
 proptest! {
-    #![proptest_config(crate::base::prng::seeded())]
+    #![proptest_config(crate::seeded::seeded())]
 
     #[test]
     fn every_raft_message_round_trips(message in message(), group in any::<u16>()) {

@@ -102,13 +102,15 @@ mod deep {
     use std::collections::BTreeMap;
     use std::time::Instant;
 
-    use tercet::archive::Erased;
     use tercet::base::prng::Prng;
     use tercet::entry::ERASURES_MAX;
     use tercet::protocol::archive::ArchiveChange;
+    use tercet::protocol::erased::Erased;
 
-    use super::{Cluster, Duration, Event, MetadataExt, Path, fs, run};
-    use super::{TestCluster, client, find_files, keep_briefly, publish_order, tercet, wait_gone};
+    use super::{
+        Cluster, Duration, Event, MetadataExt, Path, TestCluster, client, find_files, fs, keep_briefly,
+        publish_order, run, tercet, wait_gone,
+    };
 
     fn erase(nodes: &Cluster, key: &str) {
         nodes

@@ -4,11 +4,11 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tercet::archive::Erased;
 use tercet::backup::read_options;
 use tercet::config::Settings;
 use tercet::log::{RealDisk, read_entries};
 use tercet::protocol::archive::ArchiveChange;
+use tercet::protocol::erased::Erased;
 use tercet::{Cluster, Due, Event, Reject, StartAt};
 
 use super::archive::{client, has_text, keep_briefly, publish_orders, tercet};

@@ -12,10 +12,10 @@ use crate::base::ids::Offset;
 use crate::base::limits::STORED_FILTER_BYTES_MAX;
 use crate::base::shell::shell_word;
 use crate::entry::{
-    Binding, OpenProducer, Passing, RETRY_SUFFIX, consumer_of, encode_open_producer, validate_topic,
+    Binding, OpenProducer, Passing, RETRY_SUFFIX, TopicFilter, consumer_of, encode_open_producer,
+    validate_topic,
 };
 use crate::protocol::client::{ConsumerBinding, Opening, RequestErrorCode, ServerMessage};
-use crate::stream::TopicFilter;
 
 /// Why a program with the `new` binding must not replace one with the `stored` binding.
 fn explain_mismatch(consumer: &str, stored: Binding<&str>, new: Binding<&str>) -> Option<String> {

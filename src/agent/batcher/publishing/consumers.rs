@@ -17,12 +17,12 @@ use crate::base::clock::Clock;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::{
     AdvanceItem, ConsumerPosition, EntryError, OpenProducer, PARTITIONS, PositionDetails, ProducerRef,
-    checked_events, consumer_of, partition_name, split_partition,
+    TopicFilter, checked_events, consumer_of, partition_name, split_partition,
 };
 use crate::protocol::client::{
     AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, PublishErrorCode, RequestErrorCode, ServerMessage,
 };
-use crate::stream::{Admit, KnownProducer, TopicFilter};
+use crate::stream::{Admit, KnownProducer};
 
 impl<C: Clock> Publishing<C> {
     /// Opens a consumer, or resets it.

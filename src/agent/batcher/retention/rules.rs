@@ -7,13 +7,13 @@ use super::archives::Archives;
 use super::facts::Facts;
 use super::{Retention, erasures, redundancy};
 use crate::agent::batcher::context::Refusal;
-use crate::archive::Erased;
 use crate::archive::changes::{self, Keep, Place};
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
 use crate::entry::{ArchiveRules, Configuration, Erasure, HIDING_SINCE, Span};
 use crate::protocol::archive::{ArchiveChange, ErasureHash, join_selector};
 use crate::protocol::client::RequestErrorCode;
+use crate::protocol::erased::Erased;
 use std::sync::Arc;
 
 /// A copy of the newest rules. It has a history, even if the stored rules are too old for one.

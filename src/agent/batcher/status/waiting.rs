@@ -9,10 +9,9 @@ use super::lag::View;
 use crate::agent::rings::commands::{ReplyTo, SearchedConsumer, WaitingSearch};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::entry::{PARTITIONS, consumer_of, split_partition};
+use crate::entry::{PARTITIONS, TopicFilter, consumer_of, split_partition};
 use crate::metrics::ConsumerGauges;
 use crate::protocol::client::Waiting;
-use crate::stream::TopicFilter;
 
 /// The metrics are searched at most this often. A busy log has topic lists for most new events by then.
 const INTERVAL_NS: u64 = 5 * NS_PER_S;

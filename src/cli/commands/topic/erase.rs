@@ -7,7 +7,6 @@ use clap::Args;
 use serde_json::json;
 
 use super::shared::{list_names, to_time};
-use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::base::text::shown;
 use crate::base::units::{counted, days_text, size_text, utc_text};
@@ -18,6 +17,7 @@ use crate::cli::terminal::output;
 use crate::client::ArchiveState;
 use crate::entry::{ERASURES_TOPIC, Erasure, HIDING_SINCE, validate_topic};
 use crate::ops::erase::{self, Found, Rows, Target};
+use crate::protocol::erased::Erased;
 use crate::{Cluster, Error, Event};
 
 /// A retry must not bring an erased event back. But a user who erases a faulty import expects that a second import stores it again.

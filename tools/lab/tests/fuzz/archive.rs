@@ -4,20 +4,20 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tercet::archive::{
-    ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Block, Erased, FileHeader, FileName,
-    RunWriter, Step, visit_runs,
+    ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Block, FileHeader, FileName, RunWriter,
+    Step, visit_runs,
 };
 use tercet::base::bytes::ByteReader;
 use tercet::base::checksum::crc32;
 use tercet::base::ids::{COUNTER_MAX, LogIndex, Offset, Sequence};
 use tercet::base::limits::ENTRY_BYTES_MAX;
 use tercet::entry::{
-    ArchiveRules, ArchivedTopics, Erasure, EventParts, History, KeepRule, Keeping, NEVER, Span, encode_event,
-    parse_event,
+    ArchiveRules, ArchivedTopics, Erasure, EventParts, History, KeepRule, Keeping, NEVER, Span, TopicFilter,
+    encode_event, parse_event,
 };
 use tercet::log::Disk;
 use tercet::protocol::archive::{ErasureHash, Piece, PieceRequest};
-use tercet::stream::TopicFilter;
+use tercet::protocol::erased::Erased;
 use tercet_lab::sim::disk::SimDisk;
 
 use crate::alloc::with_memory_limit;

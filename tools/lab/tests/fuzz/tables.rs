@@ -2,9 +2,10 @@
 
 use tercet::base::ids::Sequence;
 use tercet::base::limits::EVENT_BODY_BYTES_MAX;
-use tercet::entry::{ClockTimes, DueClock, EventParts, RowChange, RowTime, encode_event, parse_event};
+use tercet::entry::{
+    ClockTimes, DueClock, EventParts, RowChange, RowTime, TopicFilter, encode_event, parse_event,
+};
 use tercet::protocol::client::{Page, ReadKind, TableRead};
-use tercet::stream::TopicFilter;
 use tercet::tables::{ClientRead, Tables};
 
 use crate::alloc::with_memory_limit;

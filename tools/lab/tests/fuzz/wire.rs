@@ -15,8 +15,8 @@ use tercet::protocol::frame::{
     read_frame, split_frame,
 };
 use tercet::protocol::peer::{
-    AppendHeader, PeerFrame, decode_peer_frame, encode_append_header, encode_checkpoint_header,
-    encode_message, encode_repair_header,
+    AppendHeader, PeerFrame, decode_frame, decode_peer_frame, encode_append_header, encode_checkpoint_header,
+    encode_message, encode_repair_header, encode_report,
 };
 use tercet::raft::Message;
 
@@ -164,9 +164,9 @@ pub fn peer_message(bytes: &[u8]) {
         if let Ok(read) = decoded {
             assert_eq!(encode_peer(&read, &frame), bytes, "{read:?} has one encoding");
         }
-        if let Ok(PeerFrame::Report { group, report }) = Protocol::Previous.decode_peer_frame(frame) {
+        if let Ok(PeerFrame::Report { group, report }) = decode_frame(Protocol::Previous, frame) {
             let mut again = Vec::new();
-            Protocol::Previous.encode_report(&report, group, &mut again);
+            encode_report(Protocol::Previous, &report, group, &mut again);
             assert_eq!(again, bytes, "{report:?} has one encoding in the previous protocol");
         }
     });

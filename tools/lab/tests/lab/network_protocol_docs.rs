@@ -14,7 +14,7 @@ use tercet::protocol::client::{
     PUBLISH_EVENTS_MAX, ServerMessage,
 };
 use tercet::protocol::frame::{Frame, HELLO_FRAME_BYTES_MAX, Protocol, TEXT_BYTES_MAX, kind, split_frame};
-use tercet::protocol::peer::{APPEND_ENTRIES_MAX, PeerFrame, decode_peer_frame};
+use tercet::protocol::peer::{APPEND_ENTRIES_MAX, PeerFrame, decode_frame, decode_peer_frame, encode_report};
 
 const PAGE: &str = "internals/NETWORK_PROTOCOL.md";
 
@@ -72,8 +72,10 @@ const UNSENT: [&str; 3] = ["list_consumers", "open_consumer", "read_table"];
 fn convert_and_back(frame: Frame<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     match frame.header.kind {
-        0x00..0x40 => match Protocol::Previous.decode_peer_frame(frame).expect("a peer's frame") {
-            PeerFrame::Report { group, report } => Protocol::Previous.encode_report(&report, group, &mut out),
+        0x00..0x40 => match decode_frame(Protocol::Previous, frame).expect("a peer's frame") {
+            PeerFrame::Report { group, report } => {
+                encode_report(Protocol::Previous, &report, group, &mut out)
+            }
             other => return encode_peer(&other),
         },
         0x40..0x80 => {

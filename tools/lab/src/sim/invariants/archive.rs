@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tercet::archive::Erased;
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset};
 use tercet::entry::{
     ArchiveRules, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, LogHistory,
     RETRY_ATTRIBUTE, Span,
 };
+use tercet::protocol::erased::Erased;
 
 #[derive(Default)]
 pub struct Archives {

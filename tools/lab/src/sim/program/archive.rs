@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::machine::Machine;
 use crate::sim::workload::{Delivered, Fact, SubscriptionStart, event_hash, is_input};
-use tercet::archive::Erased;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{LogIndex, NodeId, Offset, Sequence};
 use tercet::entry::{FOREVER_NS, KeepRule, Passing};
 use tercet::protocol::archive::ArchiveChange;
 use tercet::protocol::client::SubscribeFrom;
+use tercet::protocol::erased::Erased;
 use tercet::{Cluster, Error, Read, ReadFrom, Reading, StartAt};
 
 /// Only a jump reaches this offset.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use super::machine::Machine;
 use crate::sim::invariants::FILLER as TABLE;
-use tercet::archive::Erased;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::Offset;
 use tercet::entry::NEVER;
 use tercet::ops::erase::{Target, erase, list_unapplied, visit_events};
 use tercet::protocol::archive::ArchiveChange;
+use tercet::protocol::erased::Erased;
 use tercet::{Cluster, Error, ReadFrom, Reject, StartAt};
 
 const INVARIANT: &str = "no reader gets erased data";

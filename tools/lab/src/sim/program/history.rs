@@ -5,11 +5,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use super::erase::wait_until_applied;
 use super::machine::Machine;
 use crate::sim::invariants::FILLER as TABLE;
-use tercet::archive::Erased;
 use tercet::base::clock::NS_PER_MS;
 use tercet::entry::FOREVER_NS;
 use tercet::ops::erase::Target;
 use tercet::protocol::archive::ArchiveChange;
+use tercet::protocol::erased::Erased;
 use tercet::{Cluster, Error, StartAt};
 
 const WAIT: Duration = Duration::from_millis(300);

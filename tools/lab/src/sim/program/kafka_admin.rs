@@ -6,12 +6,12 @@ use super::gateway::Connection;
 use super::kafka::{EARLIEST, LATEST, encode_batch, fail, is_stopping, partition, read_batches, to_request};
 use super::machine::Machine;
 use crate::sim::invariants::DELETED_TOPIC;
-use tercet::archive::Erased;
 use tercet::base::clock::NS_PER_MS;
 use tercet::entry::FOREVER_NS;
 use tercet::kafka::gateway::Session;
 use tercet::kafka::wire::{Code, Fetch, FetchFrom, NewTopic, ProducerStamp};
 use tercet::protocol::archive::ArchiveChange;
+use tercet::protocol::erased::Erased;
 use tercet::{Cluster, Error};
 
 /// It has an operator's rule, and no client creates it. So only the archive shows that it exists.

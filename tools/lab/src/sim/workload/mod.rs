@@ -36,9 +36,8 @@ use tercet::base::bytes::{ByteReader, ByteWriter};
 use tercet::base::checksum::fold64;
 use tercet::base::ids::{EntryId, Epoch, LogIndex, NodeId, Offset, Sequence, Term};
 use tercet::base::prng::Prng;
-use tercet::entry::{TopicRow, partition_of};
+use tercet::entry::{TopicFilter, TopicRow, partition_of};
 use tercet::protocol::client::{AckKind, SubscribeFrom};
-use tercet::stream::TopicFilter;
 
 /// Something that a client has learned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,9 +7,9 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
+use super::{EntryError, is_internal_topic, matches_prefix, strip_later, validate_topic};
 use crate::base::limits::FILTERS_MAX;
 use crate::base::text::shown;
-use crate::entry::{EntryError, is_internal_topic, matches_prefix, strip_later, validate_topic};
 
 /// Selects one topic, all topics with a prefix, or all topics.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]

@@ -1,0 +1,10 @@
+//! The settings of property tests, for the unit tests of each crate.
+
+use proptest::test_runner::{Config, RngSeed};
+
+/// Every run has the same cases, unless `PROPTEST_RNG_SEED` is set.
+pub fn seeded() -> Config {
+    let config = Config { failure_persistence: None, ..Config::default() };
+    let rng_seed = if config.rng_seed == RngSeed::Random { RngSeed::Fixed(1) } else { config.rng_seed };
+    Config { rng_seed, ..config }
+}
