@@ -45,90 +45,42 @@
 //! a thread. A forked child must open its own clients. With `default-features = false` the crate is only this
 //! client. The feature `node` adds [nodes in your own process](Node), and `cli` the command `tercet`.
 
-// The modules are not part of the API. Only the feature `internals` makes them visible, to the project's own tests and tools.
-// These also use functions that the library doesn't need, hence `dead_code`. They stand in one inline module, so that the
-// attributes apply to all. `tests/basics/layers.rs` checks which module may import which.
-#[cfg_attr(not(feature = "internals"), allow(dead_code, unused_imports))]
-#[cfg_attr(feature = "internals", allow(missing_docs))]
-#[path = ""]
-mod modules {
-    #[cfg(feature = "node")]
-    pub mod agent;
-    #[cfg(feature = "node")]
-    pub mod archive;
-    #[cfg(feature = "node")]
-    pub mod backup;
-    pub mod base;
-    #[cfg(feature = "cli")]
-    pub mod cli;
-    pub mod client;
-    #[cfg(feature = "node")]
-    pub mod config;
-    pub mod entry;
-    #[cfg(feature = "cli")]
-    pub mod host;
-    #[cfg(feature = "node")]
-    pub mod http;
-    #[cfg(feature = "cli")]
-    pub mod kafka;
-    #[cfg(feature = "node")]
-    pub mod log;
-    #[cfg(feature = "node")]
-    pub mod metrics;
-    pub mod net;
-    #[cfg(feature = "node")]
-    pub mod node;
-    #[cfg(feature = "cli")]
-    pub mod ops;
-    pub mod protocol;
-    #[cfg(feature = "node")]
-    pub mod raft;
-    #[cfg(feature = "node")]
-    pub mod runtime;
-    #[cfg(feature = "cli")]
-    pub mod s3;
-    #[cfg(feature = "node")]
-    pub mod service;
-    #[cfg(feature = "node")]
-    pub mod stream;
-    #[cfg(feature = "node")]
-    pub mod tables;
-    #[cfg(feature = "cli")]
-    pub mod web;
-}
-
-#[cfg(feature = "internals")]
-pub use modules::*;
-#[cfg(not(feature = "internals"))]
-#[allow(clippy::wildcard_imports)]
-use modules::*;
-
-pub use base::ids::{ClusterId, Incarnation};
-// For the clients in other languages.
-pub use client::{
+pub use tercet_client::{
     Ack, Batch, Caller, Change, Client, Cluster, Committed, Consumer, ConsumerStatus, Due, DueTime, Error,
     ErrorKind, Event, Lock, Member, MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer,
     Publisher, Readable, Reject, Reply, Row, ServiceClient, SharedCaller, SharedPublisher, StandbyProgress,
     StartAt, StoredEvent, Subscriber, Table, TableStatus, Timer, Timers, Timing, TopicStatus, Transaction,
     Transactions, Waker, Watcher, WorkerStatus, arm, wait,
 };
+// For the clients in other languages.
 #[doc(hidden)]
-pub use client::{LogEnd, Read, ReadFrom, Reading, Reset, ResetTo, Until, Write, wait_for_clients};
+pub use tercet_client::{LogEnd, Read, ReadFrom, Reading, Reset, ResetTo, Until, Write, wait_for_clients};
+pub use tercet_core::base::ids::{ClusterId, Incarnation};
+pub use tercet_core::entry::Durability;
+pub use tercet_core::protocol::client::NodeRole;
+pub use tercet_core::protocol::parse::ParseError;
 #[cfg(feature = "node")]
-pub use config::{Settings, SettingsBuilder};
-pub use entry::Durability;
+pub use tercet_node::config::{Settings, SettingsBuilder};
 #[cfg(feature = "node")]
-pub use node::{Node, NodeBuilder, NodeError};
-pub use protocol::client::NodeRole;
+pub use tercet_node::lifecycle::{Node, NodeBuilder, NodeError};
 #[cfg(feature = "node")]
-pub use service::{
+pub use tercet_node::service::{
     Difference, ReplayError, ReplaySource, Service, ServiceOutput, ServiceReply, ServiceTest, WriteState,
 };
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use cli::run as run_command_line;
+pub use tercet_cli::run as run_command_line;
 
-#[cfg(test)]
-#[path = "../tests/seeded/mod.rs"]
-mod seeded;
+// The modules are not part of the API. Only the project's own tests and tools see them.
+#[cfg(feature = "internals")]
+pub use {
+    tercet_cli as cli, tercet_client as client,
+    tercet_core::{base, entry, metrics, net},
+    tercet_gateway::kafka,
+    tercet_node::{
+        agent, archive, backup, config, host, lifecycle, log, protocol, raft, service, settings, stream,
+        tables,
+    },
+    tercet_ops as ops,
+};

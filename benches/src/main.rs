@@ -5,16 +5,16 @@
 // The sources are included instead of linked. So CI compiles only what is measured, and can optimize it.
 #![allow(dead_code, missing_docs, unused_imports)]
 
-#[path = "../../src/base/mod.rs"]
+#[path = "../../src/core/base/mod.rs"]
 mod base;
-#[path = "../../src/entry/mod.rs"]
+#[path = "../../src/core/entry/mod.rs"]
 mod entry;
-#[path = "../../src/protocol/mod.rs"]
+#[path = "../../src/core/protocol/mod.rs"]
 mod protocol;
 #[cfg(test)]
 #[path = "../../tests/seeded/mod.rs"]
 mod seeded;
-#[path = "../../src/stream/mod.rs"]
+#[path = "../../src/node/stream/mod.rs"]
 mod stream;
 
 use std::hint::black_box;

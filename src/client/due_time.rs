@@ -58,7 +58,8 @@ impl DueTime {
 
     /// The expiry of a put that a program has copied with its attributes. The row of a timer has none: its copy must not fire, because
     /// the copy of the delayed event will follow.
-    pub(crate) fn of_copy(row: &RowChange<'_>) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn of_copy(row: &RowChange<'_>) -> Option<Self> {
         let time = row.copied_time().filter(|_| !row.table.starts_with(LATER_PREFIX))?;
         Some(Self::of_row(time, 0))
     }
@@ -71,7 +72,8 @@ impl DueTime {
         }
     }
 
-    pub(crate) fn check(self, now_unix_ns: u64) -> Result<RowTime, Error> {
+    #[doc(hidden)]
+    pub fn check(self, now_unix_ns: u64) -> Result<RowTime, Error> {
         match self {
             _ if self.remaining_at(now_unix_ns) > AHEAD_MAX => {
                 Err(Error::BadName("bad time: it is over 100 years ahead; check its unit".to_owned()))
@@ -97,8 +99,10 @@ impl DueTime {
 /// A timer fires exactly once and never early, unless it was cancelled or replaced before.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Due {
-    pub(crate) time: DueTime,
-    pub(crate) name: Option<Vec<u8>>,
+    #[doc(hidden)]
+    pub time: DueTime,
+    #[doc(hidden)]
+    pub name: Option<Vec<u8>>,
 }
 
 impl From<DueTime> for Due {
@@ -138,7 +142,8 @@ pub enum Timing<'a> {
 }
 
 /// The table with the timers of a topic.
-pub(crate) fn later_table(topic: &str) -> Result<String, Error> {
+#[doc(hidden)]
+pub fn later_table(topic: &str) -> Result<String, Error> {
     const BYTES_MAX: usize = TOPIC_BYTES_MAX - LATER_PREFIX.len();
     validate_topic(topic)?;
     let problem = match () {
@@ -149,7 +154,8 @@ pub(crate) fn later_table(topic: &str) -> Result<String, Error> {
     Err(Error::BadName(format!("bad topic '{}' for a timer: {problem}", shown(topic))))
 }
 
-pub(crate) fn check_timer_name(name: &[u8]) -> Result<(), Error> {
+#[doc(hidden)]
+pub fn check_timer_name(name: &[u8]) -> Result<(), Error> {
     match name.len() {
         1..=KEY_BYTES_MAX => Ok(()),
         bytes => Err(Error::BadName(format!(
@@ -160,7 +166,8 @@ pub(crate) fn check_timer_name(name: &[u8]) -> Result<(), Error> {
 
 impl Timing<'_> {
     /// Passes the event to `send` as this producer must write it. `unnamed` returns a text that no other timer of this writer has.
-    pub(crate) fn apply<T>(
+    #[doc(hidden)]
+    pub fn apply<T>(
         self,
         event: Event<'_>,
         producer: &str,
@@ -204,7 +211,8 @@ impl Timing<'_> {
 }
 
 /// A warning for a write to a table of timers that doesn't come from a timer.
-pub(crate) fn explain_direct_write(table: &str) -> Option<String> {
+#[doc(hidden)]
+pub fn explain_direct_write(table: &str) -> Option<String> {
     let topic = table.strip_prefix(LATER_PREFIX)?;
     Some(format!(
         "'{table}' is only for timers: a put disarms one or drops its attributes, and consumers can miss other events there; \

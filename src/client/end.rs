@@ -17,6 +17,7 @@ use crate::base::units::utc_text;
 const SKEW_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
 pub struct End {
     /// The first offset that isn't read. It can be in the future.
     before: u64,

@@ -61,7 +61,8 @@ fn describe_all() -> Vec<String> {
 }
 
 /// For a program that reports the unacknowledged work by itself, just before its end. The exit handler then prints nothing.
-pub(crate) fn take_unacknowledged() -> Vec<String> {
+#[doc(hidden)]
+pub fn take_unacknowledged() -> Vec<String> {
     let texts = describe_all();
     if let Some(mut clients) = lock_unless_forked(&CLIENTS) {
         clients.clear();

@@ -17,9 +17,9 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, NodeId, Offset};
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::base::text::shown;
-use crate::client::requests::question::Question;
-use crate::client::requests::single::Requester;
 use crate::protocol::client::{ClientMessage, QueryOutcome, RequestErrorCode, ServerMessage};
+use crate::requests::question::Question;
+use crate::requests::single::Requester;
 
 /// Pause before the next node is asked.
 const RETRY_NS: u64 = 10 * NS_PER_MS;
@@ -65,7 +65,8 @@ impl Cluster {
 }
 
 /// A service is a consumer that runs in the nodes.
-pub(crate) fn check_service_name(name: &str) -> Result<(), Error> {
+#[doc(hidden)]
+pub fn check_service_name(name: &str) -> Result<(), Error> {
     check_consumer_name(name).map_err(|_| {
         Error::BadName(format!(
             "bad service name '{}': use 1 to 243 bytes without spaces, control characters and '*'",
@@ -123,7 +124,8 @@ impl ServiceClient {
     }
 
     /// The last event that an answer has included.
-    pub(crate) const fn last_offset(&self) -> u64 {
+    #[doc(hidden)]
+    pub const fn last_offset(&self) -> u64 {
         self.seen.0
     }
 }

@@ -82,7 +82,7 @@ impl<T: AsFd> sealed::Wait for Readable<T> {
 pub(super) mod sealed {
     use std::time::Duration;
 
-    use crate::client::error::Error;
+    use crate::error::Error;
 
     pub trait Wait {
         /// Sends what waits, and returns how long to wait for the network at most.
@@ -166,22 +166,26 @@ fn wait_with(
 /// A gateway takes these from its cluster, so that the simulator can run it.
 impl super::cluster::Cluster {
     /// Like [`wait`], but through the cluster's `System`.
-    pub(crate) fn wait(&self, clients: &mut [&mut dyn Client], timeout: Duration) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn wait(&self, clients: &mut [&mut dyn Client], timeout: Duration) -> Result<(), Error> {
         wait_with(clients, timeout, |descriptors, spin, limit| {
             self.system.wait_for_any(descriptors, spin, limit)
         })
     }
 
     /// The time on a monotonic clock, which all clones of this `Cluster` share.
-    pub(crate) fn now(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn now(&self) -> Duration {
         Duration::from_nanos(self.system.now_ns())
     }
 
-    pub(crate) fn random(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn random(&self) -> u64 {
         self.system.random()
     }
 
-    pub(crate) fn has_threads(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_threads(&self) -> bool {
         self.system.has_threads()
     }
 }

@@ -13,7 +13,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::client::Cluster;
 use crate::client::system::Stopwatch;
 
-pub(crate) struct Pool<K, T> {
+pub struct Pool<K, T> {
     pub open_max: usize,
     state: Mutex<State<K, T>>,
     /// Wakes the threads that wait for a leased key.
@@ -35,10 +35,10 @@ struct State<K, T> {
 }
 
 /// The right to have one client open.
-pub(crate) struct Permit<'a, K, T>(&'a Pool<K, T>);
+pub struct Permit<'a, K, T>(&'a Pool<K, T>);
 
 /// A key that no other thread has. Dropping this returns its client to the pool.
-pub(crate) struct Lease<'a, K: Ord + Clone, T> {
+pub struct Lease<'a, K: Ord + Clone, T> {
     pool: &'a Pool<K, T>,
     key: K,
     pub client: Option<T>,

@@ -1,5 +1,5 @@
-//! Modules of `src/` import only the modules that `docs/CODE_STRUCTURE.md` allows, and never in a circle. The compiler can't
-//! check this within one crate.
+//! Within a crate, modules import only the modules that `docs/CODE_STRUCTURE.md` allows, and never in a circle. The compiler checks only
+//! which crate uses which.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -7,126 +7,78 @@ use tercet::entry::CLUSTER_VERSION_MIN;
 
 use crate::files::{Source, rust_files};
 
-const LAYERS_0_TO_2: &[&str] =
-    &["base", "entry", "raft", "stream", "metrics", "net", "log", "protocol", "archive", "tables"];
-
-/// Modules and their allowed imports. The longest matching name applies.
+/// Modules, and the other modules of their crate that they may import. The longest matching name applies. The others may import all.
 const RULES: &[(&str, &[&str])] = &[
+    // The crate `core`.
     ("base", &[]),
     ("entry", &["base"]),
-    ("raft", &["base"]),
-    ("stream", &["base", "entry"]),
     ("metrics", &["base"]),
     ("net", &["base"]),
     ("http", &["base", "net"]),
-    ("kafka::wire", &["base", "entry"]),
-    ("kafka::gateway", &["base", "entry", "net", "metrics", "http", "client", "ops", "kafka::wire"]),
-    ("log", &["base", "entry", "raft"]),
-    ("protocol::frame", &["base"]),
-    ("protocol::archive", &["base", "entry", "protocol::frame"]),
-    ("protocol::client", &["base", "entry", "protocol::frame", "protocol::archive"]),
-    ("protocol::peer", &["base", "entry", "raft", "protocol::frame", "protocol::archive"]),
-    ("protocol::previous", &["base", "entry", "protocol"]),
-    ("archive", &["base", "entry", "stream", "log", "protocol"]),
-    ("tables", &["base", "entry", "stream", "protocol::client"]),
-    ("agent", LAYERS_0_TO_2),
+    ("protocol", &["base", "entry", "raft"]),
+    // The crate `node`.
+    ("settings", &[]),
+    ("raft", &[]),
+    ("stream", &[]),
+    ("log", &["raft"]),
+    ("archive", &["stream", "log", "protocol"]),
+    ("tables", &["stream", "protocol::client"]),
+    ("agent", &["settings", "raft", "stream", "log", "protocol", "archive", "tables"]),
+    ("runtime", &["settings", "raft", "stream", "log", "protocol", "archive", "agent"]),
+    ("config", &["settings", "stream"]),
     (
-        "runtime",
-        &["base", "entry", "raft", "stream", "metrics", "net", "log", "protocol", "archive", "agent"],
-    ),
-    ("config", &["base", "entry", "stream"]),
-    ("client", &["base", "entry", "net", "protocol::frame", "protocol::archive", "protocol::client"]),
-    (
-        "node",
-        &[
-            "base", "entry", "raft", "stream", "metrics", "net", "http", "log", "protocol", "agent",
-            "archive", "runtime", "config",
-        ],
+        "lifecycle",
+        &["settings", "raft", "stream", "log", "protocol", "archive", "agent", "runtime", "config"],
     ),
     (
         "backup",
-        &["base", "entry", "raft", "stream", "log", "protocol", "archive", "config", "client", "node"],
+        &["settings", "raft", "stream", "log", "protocol", "archive", "config", "lifecycle", "client"],
     ),
-    ("ops", &["base", "entry", "stream", "metrics", "archive", "client"]),
-    ("web", &["base", "entry", "metrics", "http", "client", "ops"]),
-    ("host", &["base", "entry", "metrics", "config", "node"]),
-    ("s3", &["base", "log", "backup"]),
-    ("service", &["base", "entry", "protocol::client", "agent", "client", "node"]),
+    ("service", &["protocol::client", "agent", "lifecycle", "client"]),
     (
         "service::test",
-        &[
-            "base",
-            "entry",
-            "stream",
-            "log",
-            "protocol::client",
-            "archive",
-            "tables",
-            "agent",
-            "client",
-            "backup",
-            "service",
-        ],
+        &["stream", "log", "protocol", "archive", "tables", "agent", "backup", "service", "client"],
     ),
-    (
-        "cli",
-        &[
-            "base", "entry", "metrics", "http", "kafka", "log", "archive", "client", "config", "node",
-            "backup", "ops", "web", "s3", "host",
-        ],
-    ),
+    ("host", &["config", "lifecycle", "client"]),
+    ("s3", &["log", "backup"]),
+    // The crate `gateway`.
+    ("kafka::wire", &[]),
+    ("kafka::gateway", &["budget", "kafka::wire", "client", "ops"]),
+    ("web", &["budget", "client", "ops", "protocol"]),
 ];
+
+/// The other crates may import these modules of `core` anywhere.
+const SHARED: &[&str] = &["base", "entry", "metrics", "net", "http"];
 
 fn is_within(path: &str, module: &str) -> bool {
     path == module || path.strip_prefix(module).is_some_and(|rest| rest.starts_with("::"))
 }
 
-/// `src/raft/log.rs` → `raft::log`.
+/// `src/node/raft/log.rs` → `node::raft::log`.
 fn module_of(path: &str) -> String {
     let (_, path) = path.split_once("src/").expect("a file of a crate");
-    path.trim_end_matches(".rs").trim_end_matches("/mod").replace('/', "::")
+    path.trim_end_matches(".rs").trim_end_matches("/mod").trim_end_matches("/lib").replace('/', "::")
 }
 
-/// The forbidden imports of a file, as `file:line: import`.
+/// The forbidden imports of a file, as `file: import`.
 fn violations(source: &Source) -> Vec<String> {
     let module = module_of(&source.path);
-    let rules = RULES.iter().filter(|(name, _)| is_within(&module, name));
+    let Some((name @ ("core" | "node" | "gateway"), module)) = module.split_once("::") else {
+        return Vec::new();
+    };
+    let rules = RULES.iter().filter(|(name, _)| is_within(module, name));
     let Some((own, allowed)) = rules.max_by_key(|(name, _)| name.len()) else { return Vec::new() };
-    let is_above_the_library = ["cli", "ops", "web", "host"].contains(own);
-    let mut found = Vec::new();
-    for (number, line) in source.text.lines().enumerate() {
-        if line.trim_start().starts_with("//") {
-            continue;
-        }
-        for path in line.split("crate::").skip(1) {
-            let is_path = |c: char| c.is_alphanumeric() || matches!(c, '_' | ':');
-            // `crate::{a, b}` counts as forbidden, because it hides the names of the modules.
-            let path = path.split(|c| !is_path(c)).next().unwrap_or_default();
-            let is_public_item = path.chars().next().is_none_or(char::is_uppercase);
-            if is_above_the_library && is_public_item {
-                continue;
-            }
-            if !is_within(path, own) && !allowed.iter().any(|module| is_within(path, module)) {
-                found.push(format!("{}:{}: crate::{path}", source.path, number + 1));
-            }
-        }
-    }
-    if is_above_the_library {
-        // It may list public items in braces, but no other modules.
-        let lists = source.text.split("use crate::{").skip(1).filter_map(|rest| rest.split(';').next());
-        for list in lists.map(|list| format!("crate::{{{list}")) {
-            let is_forbidden = |path: &&Vec<&str>| {
-                path[1].starts_with(char::is_lowercase)
-                    && ![*own, "arm", "wait"].contains(&path[1])
-                    && !allowed.contains(&path[1])
-            };
-            let paths = find_paths(&list);
-            found.extend(
-                paths.iter().filter(is_forbidden).map(|path| format!("{}: {}", source.path, path.join("::"))),
-            );
-        }
-    }
-    found
+    let shared = if name == "core" { &[] } else { SHARED };
+    let code = strip_comments(&source.text);
+    let paths =
+        find_paths(&code).into_iter().filter(|path| path[0] == "crate").map(|path| path[1..].join("::"));
+    let is_allowed =
+        |path: &str| [&[*own, "seeded"], *allowed, shared].concat().iter().any(|it| is_within(path, it));
+    paths.filter(|path| !is_allowed(path)).map(|path| format!("{}: {path}", source.path)).collect()
+}
+
+fn strip_comments(code: &str) -> String {
+    code.split_inclusive('\n').filter(|line| !line.trim_start().starts_with("//")).collect()
 }
 
 /// All paths in a text that begin with `crate`, `super` or `self`. `a::{b, c}` becomes two.
@@ -166,13 +118,14 @@ fn find_imports(sources: &[Source]) -> BTreeMap<String, BTreeSet<String>> {
     let imports_of = |source: &Source| {
         let module = module_of(&source.path);
         let code = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        let code: String =
-            code.split_inclusive('\n').filter(|line| !line.trim_start().starts_with("//")).collect();
+        let code = strip_comments(code);
+        // Each folder of `src/` is a crate.
+        let root_length = usize::from(source.path.starts_with("src/"));
         let resolve = |path: Vec<&str>| {
             let mut names: Vec<&str> = module.split("::").collect();
             for name in path {
                 match name {
-                    "crate" => names.clear(),
+                    "crate" => names.truncate(root_length),
                     "super" => drop(names.pop()),
                     "self" => {}
                     name => names.push(name),
@@ -250,24 +203,24 @@ fn circles_and_imported_commands_are_found() {
     let sources = [
         ("src/a/mod.rs", "use self::x::X;"),
         ("src/a/x.rs", "use super::{A, y::{Y, Z}};"),
-        ("src/a/y.rs", "fn f() { crate::a::x::g() }"),
+        ("src/a/y.rs", "fn f() { crate::x::g() }"),
         ("src/cli/events.rs", "use super::commands::top::draw;\n// crate::cli::commands::web::Web"),
         ("src/cli/commands/mod.rs", "use self::top::draw;"),
         ("src/cli/commands/top.rs", ""),
         ("src/cli/bench/mod.rs", "use super::commands::top;"),
-        ("src/cli/bench/read.rs", "use super::query;\nuse crate::cli::events;"),
+        ("src/cli/bench/read.rs", "use super::query;\nuse crate::events;"),
         ("src/cli/bench/query.rs", ""),
     ];
     let sources = sources.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
     assert_eq!(find_circles(&sources), ["a::x -> a::y -> a::x", "a::y -> a::x -> a::y"]);
     let through_parent = [
-        ("src/b.rs", "use crate::c::C;"),
-        ("src/c/mod.rs", "use self::d::C;"),
-        ("src/c/d.rs", "use crate::b::B;"),
+        ("src/n/b.rs", "use crate::c::C;"),
+        ("src/n/c/mod.rs", "use self::d::C;"),
+        ("src/n/c/d.rs", "use crate::b::B;"),
     ];
     let through_parent =
         through_parent.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
-    assert_eq!(find_circles(&through_parent)[0], "b -> c -> c::d -> b");
+    assert_eq!(find_circles(&through_parent)[0], "n::b -> n::c -> n::c::d -> n::b");
     let imported = ["cli::bench -> cli::commands::top", "cli::events -> cli::commands::top"];
     assert_eq!(find_command_imports(&sources), imported);
 }
@@ -279,17 +232,26 @@ fn modules_import_only_lower_layers() {
 }
 
 #[test]
+fn parts_never_import_the_batcher() {
+    let is_part = |source: &&Source| {
+        source.path.split_once("agent/batcher/").is_some_and(|(_, rest)| rest.contains('/'))
+    };
+    let sources = rust_files(&["src/node/agent/batcher"]);
+    assert!(sources.iter().filter(is_part).count() > 40);
+    for source in sources.iter().filter(is_part) {
+        let code = strip_comments(&source.text);
+        assert!(!code.split(|c: char| !c.is_alphanumeric()).any(|word| word == "Batcher"), "{}", source.path);
+    }
+}
+
+#[test]
 fn forbidden_imports_are_found() {
     let check = |path: &str, text: &str| violations(&Source { path: path.to_owned(), text: text.to_owned() });
-    assert_eq!(check("src/raft/a.rs", "use crate::base::ids::Term;\nuse crate::raft::X;"), [""; 0]);
-    assert_eq!(check("src/raft/a.rs", "\nuse crate::log::X;"), ["src/raft/a.rs:2: crate::log::X"]);
-    assert_eq!(check("src/raft/a.rs", "use crate::{base, log};").len(), 1);
-    assert_eq!(check("src/service.rs", "use crate::log::X;").len(), 1);
-    assert_eq!(
-        check("src/cli/a.rs", "use crate::{\n    Error, agent::X,\n};"),
-        ["src/cli/a.rs: crate::agent::X"]
-    );
-    assert_eq!(check("src/protocol/client/a.rs", "use crate::protocol::peer::X;").len(), 1);
+    let raft = "src/node/raft/a.rs";
+    assert_eq!(check(raft, "use crate::base::ids::Term;\nuse crate::raft::X;"), [""; 0]);
+    assert_eq!(check(raft, "use crate::{base, log::X};"), ["src/node/raft/a.rs: log::X"]);
+    assert_eq!(check("src/node/service/mod.rs", "use crate::log::X;").len(), 1);
+    assert_eq!(check("src/core/base/a.rs", "use crate::entry::X;").len(), 1);
 }
 
 /// The constants such as `IDS_SINCE` whose version each running cluster has.
@@ -321,7 +283,9 @@ fn only_decoders_name_old_cluster_versions() {
     assert!(names_old_version("if version >= IDS_SINCE {", &old_versions));
     assert!(names_old_version("if newest.cluster_version < 2 {", &old_versions));
     let is_decoder = |source: &&Source| {
-        ["entry", "stream", "node", "backup"].iter().any(|module| is_within(&module_of(&source.path), module))
+        ["core::entry", "node::stream", "node::lifecycle", "node::backup"]
+            .iter()
+            .any(|module| is_within(&module_of(&source.path), module))
     };
     for source in sources.iter().filter(|source| !is_decoder(source)) {
         let found = source.text.lines().find(|line| names_old_version(line, &old_versions));

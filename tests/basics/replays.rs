@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use tercet::backup::read_options;
 use tercet::base::limits::{BATCH_EVENTS_MAX, WRITES_MAX};
+use tercet::lifecycle::GROUP;
 use tercet::log::layout::{TAIL_NAME, group_dir};
 use tercet::log::{RealDisk, read_entries, read_last_entry};
-use tercet::node::GROUP;
 use tercet::{
     Difference, Due, Event, Outputs, ReplayError, ReplaySource, Service, ServiceOutput, ServiceTest, StartAt,
     StoredEvent, WriteState,

@@ -107,7 +107,8 @@ fn each_test_program_is_run() {
 #[test]
 fn examples_use_no_internal_module() {
     let sources = rust_files(&["src"]);
-    let modules: BTreeSet<&str> = sources.iter().filter_map(|source| source.path.split('/').nth(1)).collect();
+    let modules: BTreeSet<&str> =
+        sources.iter().flat_map(|source| source.path.split('/').skip(1).take(2)).collect();
     assert!(modules.contains("raft"), "{modules:?}");
     for source in &sources {
         let is_documentation = |line: &&str| line.starts_with("///") || line.starts_with("//!");

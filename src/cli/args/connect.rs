@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::Args;
 
 use super::parse_timeout;
-use crate::Cluster;
 use crate::base::text::shown;
-use crate::cli::terminal::exit::Failure;
+use crate::client::Cluster;
+use crate::terminal::exit::Failure;
 
 #[derive(Args, Clone, Default)]
 pub struct TlsOptions {

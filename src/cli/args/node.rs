@@ -9,10 +9,10 @@ use clap::Args;
 
 use crate::backup::MANIFEST_NAME;
 use crate::base::text::shown;
-use crate::cli::terminal::exit::Failure;
-use crate::cli::terminal::output::print_stderr;
 use crate::config::{Settings, Sources};
 use crate::log::layout::IDENTITY_NAME;
+use crate::terminal::exit::Failure;
+use crate::terminal::output::print_stderr;
 
 #[derive(Args)]
 pub struct NodeOptions {

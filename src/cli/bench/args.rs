@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::mix::Mix;
-use crate::cli::args::connect::TlsOptions;
-use crate::cli::args::{parse_duration, parse_rate, parse_size};
+use crate::args::connect::TlsOptions;
+use crate::args::{parse_duration, parse_rate, parse_size};
 use crate::host::cores::{CoreList, parse_cores};
 
 /// How fast `bench` publishes.

@@ -14,9 +14,9 @@ use super::run::QUANTILES;
 use super::setup::{describe_options, read_options};
 use crate::base::files::read_at_most;
 use crate::base::text::shown;
-use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::output;
 use crate::ops::forms::show;
+use crate::terminal::exit::{Failure, Outcome};
+use crate::terminal::output;
 
 /// A result grows by under 400 bytes for each second, so this is enough for two days.
 const RESULT_BYTES_MAX: u64 = 64 << 20;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use super::args::BenchOptions;
 use super::target::check_transport;
-use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::{Cluster, Consumer, StartAt};
+use crate::client::{Cluster, Consumer, StartAt};
+use crate::terminal::exit::{FAILED, Failure};
 
 /// The longest wait for an event. Then the consumer checks whether the load has ended.
 const WAIT: Duration = Duration::from_millis(20);

@@ -9,9 +9,9 @@ use super::args::BenchOptions;
 use super::generator::Plan;
 use super::target::{Node, Target, check_transport};
 use super::timeline::Timeline;
-use crate::cli::terminal::exit::Failure;
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::{Error, StartAt, Subscriber};
+use crate::client::{Error, StartAt, Subscriber};
+use crate::terminal::exit::Failure;
+use crate::terminal::interrupt::Interrupt;
 
 /// The longest wait for an event. Then the subscriber checks whether it has all events.
 const WAIT: Duration = Duration::from_millis(20);

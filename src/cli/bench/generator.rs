@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use super::mix::EventSource;
 use super::sender::Sender;
 use super::timeline::Timeline;
-use crate::Error;
 use crate::base::pace::{Pace, SendTimes};
-use crate::cli::terminal::interrupt::Interrupt;
+use crate::client::Error;
 use crate::host::ack_gaps::AckGaps;
 use crate::metrics::LatencyRecorder;
+use crate::terminal::interrupt::Interrupt;
 
 /// Events to send before the next poll for acknowledgements.
 const BURST: usize = 1024;

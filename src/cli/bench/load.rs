@@ -19,16 +19,16 @@ use super::mix::EventSource;
 use super::run::{Costs, LeaderKill, NodeCost, Run};
 use super::sender::Sender;
 use super::target::{KilledLeader, NO_PROGRESS_TIMEOUT, Node, Target, check_transport};
-use crate::Cluster;
 use crate::base::checksum::fold64;
 use crate::base::pace::Pace;
-use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
+use crate::client::Cluster;
 use crate::host::echo::Echo;
 use crate::host::processes::{self, Interrupts, MachineTicks, Usage};
 use crate::ops::health::ANSWER_TIMEOUT;
 use crate::ops::health::stages::Stages;
+use crate::terminal::exit::{FAILED, Failure, INTERRUPTED};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 /// The load begins this long after it is planned, so that its threads have time to start.
 const START_DELAY: Duration = Duration::from_millis(50);

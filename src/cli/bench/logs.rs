@@ -93,7 +93,7 @@ mod tests {
     use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 
     use super::{Run, format_percentiles, intervals, percentiles};
-    use crate::cli::bench::run::tests::run;
+    use crate::bench::run::tests::run;
 
     #[test]
     fn percentile_file_has_the_format_of_hdrhistogram() {

@@ -13,9 +13,8 @@ use serde_json::{Value, json};
 
 use super::sender::Sender;
 use crate::base::prng::Prng;
-use crate::cli::terminal::exit::Failure;
-use crate::client::Timing;
-use crate::{Due, Error, Event};
+use crate::client::{Due, Error, Event, Timing};
+use crate::terminal::exit::Failure;
 
 pub const TOPIC: &str = "bench";
 pub const KEPT_TOPIC: &str = "bench.kept";

@@ -32,14 +32,14 @@ use self::report::Report;
 use self::run::Run;
 use self::setup::{NODES_DEFAULT, Setup};
 use self::target::Target;
+use crate::args::node::check_new_dir;
 use crate::base::files::{create_dir_durably, write_durably};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::cli::args::node::check_new_dir;
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
-use crate::cli::terminal::interrupt::{GRACE, Interrupt};
-use crate::cli::terminal::output;
 use crate::host::machine::Environment;
 use crate::ops::forms::show;
+use crate::terminal::exit::{FAILED, Failure, Outcome};
+use crate::terminal::interrupt::{GRACE, Interrupt};
+use crate::terminal::output;
 
 pub fn run(options: &BenchOptions) -> Outcome {
     if let Some(BenchCommand::Compare(options)) = &options.command {

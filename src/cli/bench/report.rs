@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 use super::run::{QUANTILES, Run};
 use super::setup::{Setup, describe_options};
 use super::target::Target;
-use crate::cli::terminal::exit::Failure;
-use crate::cli::terminal::output;
 use crate::host::machine::{self, Environment, Limits};
 use crate::ops::forms::show;
+use crate::terminal::exit::Failure;
+use crate::terminal::output;
 
 /// How this program was built. `tools/packages/build-pgo` sets the variable.
 const BUILD: &str = match option_env!("TERCET_BUILT_WITH_PGO") {

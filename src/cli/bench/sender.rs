@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use crate::client::Timing;
-use crate::{Ack, Caller, Error, Event, Publisher, Reply};
+use crate::client::{Ack, Caller, Error, Event, Publisher, Reply, Timing};
 
 pub enum Sender {
     Publisher(Publisher),

@@ -7,12 +7,12 @@ use serde_json::{Map, Value, json};
 
 use super::args::BenchOptions;
 use super::mix::Mix;
-use crate::base::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
 use crate::base::text::shown;
-use crate::cli::local::cluster::{NodeCores, read_thread_settings};
-use crate::cli::terminal::exit::Failure;
 use crate::config::Sources;
 use crate::host::cores::{Division, join_cores};
+use crate::local::cluster::{NodeCores, read_thread_settings};
+use crate::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
+use crate::terminal::exit::Failure;
 
 pub const NODES_DEFAULT: u16 = 3;
 

@@ -12,16 +12,15 @@ use tempfile::TempDir;
 use super::args::BenchOptions;
 use super::mix::{KEPT_TOPIC, TOPIC, is_own_topic};
 use super::setup::OwnCluster;
+use crate::args::connect::{self, TlsOptions};
 use crate::base::text::shown;
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::local::cluster::NodeProcesses;
-use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::cli::terminal::output;
-use crate::client::ArchiveChange;
+use crate::client::{ArchiveChange, Cluster, Event, NodeStatus};
 use crate::entry::FOREVER_NS;
 use crate::host::echo::Echo;
 use crate::host::processes::{self, Usage};
-use crate::{Cluster, Event, NodeStatus};
+use crate::local::cluster::NodeProcesses;
+use crate::terminal::exit::{FAILED, Failure};
+use crate::terminal::output;
 
 /// The timeout of the clients. It also limits the wait for the last acknowledgements, and for a restarted node.
 pub const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);

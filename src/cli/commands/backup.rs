@@ -10,7 +10,9 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use serde_json::json;
 
-use crate::Cluster;
+use crate::args::connect::{self, TlsOptions};
+use crate::args::node::{NodeOptions, check_new_dir, explain_bad_dir_name};
+use crate::args::parse_timeout;
 use crate::backup::{
     self, Backup, BackupDisk, BackupError, DirectoryStore, Mode, Progress, RestorePlan, Restored, RulesPlan,
     Source, Until,
@@ -20,17 +22,15 @@ use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::shell_word;
 use crate::base::text::shown;
 use crate::base::units::{counted, days_text, show_bytes};
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::node::{NodeOptions, check_new_dir, explain_bad_dir_name};
-use crate::cli::args::parse_timeout;
-use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::interrupt::{GRACE, Interrupt};
-use crate::cli::terminal::output::{self, print_stderr};
+use crate::client::Cluster;
 use crate::config::Settings;
 use crate::entry::{DEAD_LETTERS_PATTERN, FOREVER_NS, is_keep_pattern};
 use crate::ops::forms::place::parse_time;
 use crate::ops::health::checksum_text;
 use crate::s3;
+use crate::terminal::exit::{Failure, Outcome};
+use crate::terminal::interrupt::{GRACE, Interrupt};
+use crate::terminal::output::{self, print_stderr};
 
 #[derive(Args)]
 pub struct BackupOptions {
@@ -239,7 +239,7 @@ fn warn_of_missing_lists(cluster: &Cluster, first_known: Offset) {
 }
 
 pub fn run_restore(options: &RestoreOptions) -> Outcome {
-    let settings = crate::cli::args::node::settings(&options.node)?;
+    let settings = crate::args::node::settings(&options.node)?;
     check_new_dir(&settings.data_dir)?;
     if let Some(mistake) = explain_bad_dir_name(&options.input)
         .filter(|_| !options.input.exists() && !s3::is_address(&options.input))

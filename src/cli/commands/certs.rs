@@ -7,11 +7,10 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::local::certs::create;
-use crate::cli::local::certs::{DAY, Holder};
-use crate::cli::terminal::exit::Outcome;
-use crate::cli::terminal::output;
 use crate::config::{Settings, Sources};
+use crate::local::certs::{DAY, Holder, create};
+use crate::terminal::exit::Outcome;
+use crate::terminal::output;
 
 #[derive(Args)]
 #[command(

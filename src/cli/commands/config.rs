@@ -6,13 +6,13 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
+use crate::args::node::{self, NodeOptions};
 use crate::base::files::read_regular_file;
-use crate::base::settings::SecuritySettings;
-use crate::cli::args::node::{self, NodeOptions};
-use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::output;
 use crate::config::{EXAMPLE, Settings};
-use crate::node::check_security;
+use crate::lifecycle::check_security;
+use crate::settings::SecuritySettings;
+use crate::terminal::exit::{Failure, Outcome};
+use crate::terminal::output;
 
 #[derive(Subcommand)]
 pub enum ConfigCommand {

@@ -14,18 +14,18 @@ use clap::Args;
 use signal_hook::iterator::Signals;
 use tempfile::TempDir;
 
-use crate::Cluster;
+use crate::args::node::check_new_dir;
 use crate::base::ids::NodeId;
 use crate::base::limits::NODES_MAX;
 use crate::base::shell::shell_word;
 use crate::base::units::counted;
-use crate::cli::args::node::check_new_dir;
-use crate::cli::local::certs::{DAY, Holder, create};
-use crate::cli::local::cluster::{NodePorts, NodeProcesses, Plan, Program, wait_leader};
-use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome};
-use crate::cli::terminal::interrupt::{stop_signals, wait_for_second};
-use crate::cli::terminal::output::{exit_after_stderr, print_stderr, print_stdout};
+use crate::client::Cluster;
 use crate::config::Sources;
+use crate::local::certs::{DAY, Holder, create};
+use crate::local::cluster::{NodePorts, NodeProcesses, Plan, Program, wait_leader};
+use crate::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome};
+use crate::terminal::interrupt::{stop_signals, wait_for_second};
+use crate::terminal::output::{exit_after_stderr, print_stderr, print_stdout};
 
 #[derive(Args)]
 pub struct DevOptions {

@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::NodeStatus;
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::node::{self, NodeOptions, check_new_dir};
-use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
-use crate::cli::terminal::output;
+use crate::args::connect::{self, TlsOptions};
+use crate::args::node::{self, NodeOptions, check_new_dir};
+use crate::client::NodeStatus;
 use crate::config::Settings;
-use crate::node::format;
-use crate::node::{Formatted, find_formatted, format_to_join};
+use crate::lifecycle::{Formatted, find_formatted, format, format_to_join};
+use crate::terminal::exit::{Failure, Outcome, UNAVAILABLE};
+use crate::terminal::output;
 
 #[derive(Args)]
 pub struct FormatOptions {
@@ -123,7 +122,7 @@ fn ask_cluster(settings: &Settings) -> Result<NodeStatus, Failure> {
     }
     let cluster =
         connect::cluster(&others.join(","), &TlsOptions::default(), "tercet format", Duration::from_secs(5))?
-            .with_certificate_of(&settings.security)?;
+            .with_certificate_of(settings.security.credential_files())?;
     let mut last = String::new();
     for (_, answer) in cluster.status()? {
         match answer {

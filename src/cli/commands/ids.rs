@@ -6,18 +6,17 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
 
-use crate::Error;
+use crate::args::connect::{self, ClusterOptions};
+use crate::args::parse_duration;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::limits::IDS_TOTAL_MAX;
 use crate::base::text::shown;
 use crate::base::units::{age_text, days_text};
-use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::args::parse_duration;
-use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
-use crate::client::{IdsChange, IdsReply};
+use crate::client::{Error, IdsChange, IdsReply};
 use crate::ops::health::ANSWER_TIMEOUT;
+use crate::terminal::exit::{Failure, Outcome};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 #[derive(Args)]
 #[command(

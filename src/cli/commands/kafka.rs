@@ -10,15 +10,15 @@ use std::sync::Arc;
 
 use clap::{ArgAction, Args};
 
+use crate::args::connect::{self, TlsOptions};
 use crate::base::address::Address;
 use crate::base::heap::release_free_memory;
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
-use crate::cli::terminal::heap::{keep_freed_memory, limit_heaps};
-use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
-use crate::cli::terminal::output::print_stderr;
 use crate::kafka::gateway::{Gateway, Options, Ports, TIMEOUT, serve};
-use crate::node::raise_file_limit;
+use crate::lifecycle::raise_file_limit;
+use crate::terminal::exit::{FAILED, Failure, Outcome};
+use crate::terminal::heap::{keep_freed_memory, limit_heaps};
+use crate::terminal::interrupt::{exit_at_second, node_signals};
+use crate::terminal::output::print_stderr;
 
 #[derive(Args)]
 #[command(

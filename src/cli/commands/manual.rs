@@ -8,8 +8,8 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 
 use super::Arguments;
-use crate::cli::terminal::exit::Outcome;
-use crate::cli::terminal::output;
+use crate::terminal::exit::Outcome;
+use crate::terminal::output;
 
 pub fn print_completions(shell: Shell) -> Outcome {
     let mut script = Vec::new();

@@ -10,17 +10,18 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use crate::args::connect::{self, ClusterOptions, TlsOptions};
+use crate::args::parse_timeout;
+use crate::base::ids::Incarnation;
 use crate::base::limits::NODE_ID_MAX;
 use crate::base::text::shown;
 use crate::base::units::counted;
-use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
-use crate::cli::args::parse_timeout;
-use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
+use crate::client::{Cluster, Error, Member, MemberStep, Members};
 use crate::ops::health::archive::{count_missing, find_consumer_without_lists};
 use crate::ops::health::standbys::{describe_standby, describe_time, progress_to_json};
-use crate::{Cluster, Error, Incarnation, Member, MemberStep, Members};
+use crate::terminal::exit::{Failure, Outcome, UNAVAILABLE};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 #[derive(Subcommand)]
 pub enum MemberCommand {
@@ -248,7 +249,7 @@ fn wait_for_archive(cluster: &Cluster, options: &MemberPromoteOptions) -> Result
 
 /// Operators often change the members because nodes are down. Only a leader can make that change, so this adds advice to `NoLeader`.
 fn explain_no_leader(error: Error) -> Failure {
-    let Error::NoLeader { waited, last } = error else { return error.into() };
+    let Error::NoLeader { waited, last, .. } = error else { return error.into() };
     Failure::new(
         UNAVAILABLE,
         format!(

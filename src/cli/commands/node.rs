@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::Node;
-use crate::cli::args::node::{NodeOptions, explain_bad_dir_name, settings};
-use crate::cli::terminal::exit::Outcome;
-use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
-use crate::cli::terminal::log_lines;
-use crate::cli::terminal::output::print_stderr;
+use crate::args::node::{NodeOptions, explain_bad_dir_name, settings};
 use crate::host::echo::Echo;
+use crate::lifecycle::Node;
 use crate::log::Disk;
+use crate::terminal::exit::Outcome;
+use crate::terminal::interrupt::{exit_at_second, node_signals};
+use crate::terminal::log_lines;
+use crate::terminal::output::print_stderr;
 
 #[derive(Args)]
 #[command(
@@ -37,11 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval of the checks until the node is ready.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-pub fn run<D: Disk + Clone + 'static>(
-    disk: &D,
-    extend: crate::cli::ExtendNode,
-    options: &RunOptions,
-) -> Outcome {
+pub fn run<D: Disk + Clone + 'static>(disk: &D, extend: crate::ExtendNode, options: &RunOptions) -> Outcome {
     let settings = settings(&options.node)?;
     log_lines::set_format(settings.log_format, settings.node_id);
     if let Some(mistake) = explain_bad_dir_name(&settings.data_dir) {

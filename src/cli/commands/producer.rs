@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use crate::args::connect::{self, ClusterOptions};
 use crate::base::text::{escape, shown};
 use crate::base::units::age_text;
-use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::terminal::exit::Outcome;
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
+use crate::client::{Cluster, Producer};
 use crate::ops::health::lists::{producer_json, producers_json};
-use crate::{Cluster, Producer};
+use crate::terminal::exit::Outcome;
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 #[derive(Subcommand)]
 pub enum ProducerCommand {
@@ -38,7 +38,7 @@ pub fn run(command: &ProducerCommand) -> Outcome {
     }
 }
 
-fn cluster(options: &ClusterOptions) -> Result<Cluster, crate::cli::terminal::exit::Failure> {
+fn cluster(options: &ClusterOptions) -> Result<Cluster, crate::terminal::exit::Failure> {
     connect::cluster(&options.servers, &options.tls, "tercet producer", options.timeout)
 }
 

@@ -15,21 +15,20 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
 
+use crate::args::connect::{self, TlsOptions};
+use crate::args::{parse_delay, parse_rate, parse_timeout};
 use crate::base::pace::Pace;
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::{parse_delay, parse_rate, parse_timeout};
-use crate::cli::events::ack_log::AckLog;
-use crate::cli::events::import::{Ended, Terminal, open_input};
-use crate::cli::terminal::exit::{Failure, Outcome, USAGE};
-use crate::cli::terminal::interrupt::{GRACE, Interrupt};
-use crate::cli::terminal::output;
-use crate::client::{check_timer_name, later_table};
+use crate::client::{Cluster, Due, check_timer_name, later_table};
+use crate::events::ack_log::AckLog;
+use crate::events::import::{Ended, Terminal, open_input};
 use crate::ops::forms::place::parse_due_time;
 use crate::ops::import::engine::{self, Job, Report, Stop};
 use crate::ops::import::event::{Fields, id_prefix};
 use crate::ops::import::input::{Input, Rules};
 use crate::ops::import::tally::Tally;
-use crate::{Cluster, Due};
+use crate::terminal::exit::{Failure, Outcome, USAGE};
+use crate::terminal::interrupt::{GRACE, Interrupt};
+use crate::terminal::output;
 
 /// The sequence number of the first line that `publish` sends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

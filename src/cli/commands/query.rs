@@ -12,16 +12,16 @@ use clap::Args;
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
-use crate::Error;
+use crate::args::connect::{self, TlsOptions};
+use crate::args::parse_timeout;
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, QUERY_BYTES_MAX};
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::parse_timeout;
-use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
+use crate::client::Error;
 use crate::entry::check_id;
 use crate::ops::forms::call::with_call;
 use crate::ops::import::event::id_prefix;
+use crate::terminal::exit::{Failure, Outcome};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 #[derive(Args)]
 #[command(after_help = "The answer is printed as it is. Only a terminal gets a newline after it.")]

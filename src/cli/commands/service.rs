@@ -6,12 +6,12 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::parse_timeout;
-use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
+use crate::args::connect::{self, TlsOptions};
+use crate::args::parse_timeout;
 use crate::ops::health::service::require_state;
+use crate::terminal::exit::{Failure, Outcome};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 #[derive(Subcommand)]
 pub enum ServiceCommand {

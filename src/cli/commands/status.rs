@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::args::connect::{self, TlsOptions};
 use crate::base::document::Document;
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
-use crate::cli::terminal::output;
+use crate::client::{Cluster, Error, Member, NodeStatus};
 use crate::ops::health::consumers::ConsumerSummary;
 use crate::ops::health::problems::{Problem, find_problems, storage, write_problem};
 use crate::ops::health::report::status_json;
@@ -20,7 +19,8 @@ use crate::ops::health::service::{can_compare_states, describe_services, require
 use crate::ops::health::standbys::{describe_standbys, role_of};
 use crate::ops::health::tables::require_tables;
 use crate::ops::health::{ANSWER_TIMEOUT, Row, checksum_text, last_jump, no_answer, slowest};
-use crate::{Cluster, Error, Member, NodeStatus};
+use crate::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
+use crate::terminal::output;
 
 /// Without `hash`, the nodes copy their states twice in this time.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);
@@ -264,17 +264,16 @@ fn to_cells(server: &str, status: &NodeStatus) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::describe_versions;
-    use crate::ops::health::problems::tests::status;
-    use crate::{NodeRole, NodeStatus};
+    use crate::protocol::client::NodeRole;
+    use crate::sample_status::status;
 
     #[test]
     fn different_versions_are_listed() {
         let describe = |versions: [&str; 3]| {
             let row = |(id, version): (u16, &str)| {
-                (
-                    String::new(),
-                    Ok(NodeStatus { version: version.to_owned(), ..status(id, NodeRole::Follower, &[]) }),
-                )
+                let mut status = status(id, NodeRole::Follower, &[]);
+                version.clone_into(&mut status.version);
+                (String::new(), Ok(status))
             };
             describe_versions(&(1..).zip(versions).map(row).collect::<Vec<_>>())
         };

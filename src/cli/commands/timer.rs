@@ -8,14 +8,14 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::json;
 
+use crate::args::connect::{self, ClusterOptions};
 use crate::base::text::{escape, shown};
 use crate::base::units::{age_text, utc_text};
-use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
-use crate::cli::terminal::interrupt::{GRACE, Interrupt};
-use crate::cli::terminal::output;
+use crate::client::{DueTime, Timer, Timers};
 use crate::ops::forms::rows::timers_json;
-use crate::{DueTime, Timer, Timers};
+use crate::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
+use crate::terminal::interrupt::{GRACE, Interrupt};
+use crate::terminal::output;
 
 /// The table shows this many bytes of each body.
 const BODY_BYTES: usize = 40;

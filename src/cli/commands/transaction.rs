@@ -6,13 +6,13 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::events::import::open_input;
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
-use crate::cli::terminal::interrupt::{GRACE, Interrupt};
-use crate::cli::terminal::output;
+use crate::args::connect::{self, ClusterOptions};
+use crate::events::import::open_input;
 use crate::ops::forms::transaction::{JSON_BYTES_MAX, Stored, commit, parse, to_json};
 use crate::ops::import::event::id_prefix;
+use crate::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
+use crate::terminal::interrupt::{GRACE, Interrupt};
+use crate::terminal::output;
 
 const INPUT_HELP: &str = r#"The input is one JSON object. Only `events` is required:
   {"id": "o17",

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::parse_timeout;
-use crate::cli::terminal::exit::Outcome;
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
+use crate::args::connect::{self, TlsOptions};
+use crate::args::parse_timeout;
+use crate::terminal::exit::Outcome;
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 #[derive(Args)]
 pub struct TransferOptions {

@@ -6,13 +6,13 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::heap::limit_heaps;
-use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
-use crate::cli::terminal::output::print_stderr;
-use crate::node::raise_file_limit;
+use crate::args::connect::{self, TlsOptions};
+use crate::lifecycle::raise_file_limit;
 use crate::ops::health::ANSWER_TIMEOUT;
+use crate::terminal::exit::{Failure, Outcome};
+use crate::terminal::heap::limit_heaps;
+use crate::terminal::interrupt::{exit_at_second, node_signals};
+use crate::terminal::output::print_stderr;
 use crate::web::{Options, READER_DESCRIPTORS, READERS_MAX, Server, StartError, TIMEOUT, parse_origin};
 
 #[derive(Args)]

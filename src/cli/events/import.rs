@@ -13,14 +13,14 @@ use indicatif::ProgressBar;
 use super::ack_log::AckLog;
 use crate::base::shell::shell_word;
 use crate::base::units::counted;
-use crate::cli::terminal::exit::{Failure, INTERRUPTED, USAGE};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
+use crate::client::{Ack, Error, Publisher};
 use crate::ops::import::engine::{Observer, Progress, ReusedIds, Stop};
 use crate::ops::import::input::InputEnd;
 use crate::ops::import::lines::LineNumbers;
 use crate::ops::import::tally::Tally;
-use crate::{Ack, Error, Publisher};
+use crate::terminal::exit::{Failure, INTERRUPTED, USAGE};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 /// The text of a line can be the same.
 const OTHER_FORM: &str =
@@ -118,7 +118,7 @@ impl Ended<'_> {
                     format!("interrupted; {left} sent but not acknowledged, and may be in the log or not");
                 self.add_advice(Failure::new(INTERRUPTED, line))
             }
-            Stop::Client(Error::SequenceReused { first, last, next_sequence, obstacle }) => {
+            Stop::Client(Error::SequenceReused { first, last, next_sequence, obstacle, .. }) => {
                 Failure::usage(self.explain_sequences(first, last, next_sequence, obstacle.as_deref()))
             }
             Stop::Client(error @ Error::Fenced { .. }) => {

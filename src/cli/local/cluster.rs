@@ -14,16 +14,16 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::Cluster;
 use crate::base::ids::NodeId;
-use crate::base::settings::ThreadSettings;
 use crate::base::text::shown;
-use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
-use crate::cli::terminal::output::print_stderr;
+use crate::client::Cluster;
 use crate::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_PREFIX};
 use crate::host::cores::{confine, join_cores};
 use crate::host::node_process::{NodeProcess, POLL_INTERVAL, append_to, node_command};
 use crate::host::ports::free_addresses;
+use crate::settings::ThreadSettings;
+use crate::terminal::exit::{FAILED, Failure, UNAVAILABLE};
+use crate::terminal::output::print_stderr;
 
 #[derive(Clone, Copy)]
 pub struct NodePorts {
@@ -294,7 +294,7 @@ fn prepare_node(
     write_private(&config, &settings.render())
         .map_err(|error| Failure::usage(format!("cannot write {}: {error}", config.display())))?;
     if !data_dir.join("identity").exists() {
-        crate::node::format(&settings)?;
+        crate::lifecycle::format(&settings)?;
     }
     let log = plan.quiet.then(|| plan.dir.join(format!("node-{}.log", own.id)));
     Ok(LocalNode {

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use crate::backup::{Input, StoreError, read_options};
 use crate::base::ids::LogIndex;
-use crate::cli::terminal::exit::{CORRUPT, Failure};
 use crate::entry::EntryView;
+use crate::lifecycle::NodeFailure;
 use crate::log::{DiskErrorKind, IdentityError, LogError, VerifyReport};
-use crate::node::NodeFailure;
+use crate::terminal::exit::{CORRUPT, Failure};
 
 /// Damage that a check found.
 #[derive(Debug)]

@@ -5,9 +5,9 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use super::output::print_stderr;
-use crate::ErrorKind;
 use crate::backup::{BackupError, StoreError};
 use crate::base::text::shown;
+use crate::client::ErrorKind;
 use crate::ops::forms::place::BadPlace;
 use crate::ops::health::Unhealthy;
 
@@ -94,9 +94,9 @@ pub fn reserve_code_1(failure: Failure) -> Failure {
     Failure { code, ..failure }
 }
 
-impl From<crate::node::NodeFailure> for Failure {
-    fn from(error: crate::node::NodeFailure) -> Self {
-        crate::NodeError::from(error).into()
+impl From<crate::lifecycle::NodeFailure> for Failure {
+    fn from(error: crate::lifecycle::NodeFailure) -> Self {
+        crate::lifecycle::NodeError::from(error).into()
     }
 }
 
@@ -137,8 +137,8 @@ impl From<Unhealthy> for Failure {
     }
 }
 
-impl From<crate::NodeError> for Failure {
-    fn from(error: crate::NodeError) -> Self {
+impl From<crate::lifecycle::NodeError> for Failure {
+    fn from(error: crate::lifecycle::NodeError) -> Self {
         Self::new(error.exit_code(), error)
     }
 }
@@ -149,8 +149,8 @@ impl From<crate::config::ConfigError> for Failure {
     }
 }
 
-impl From<crate::Error> for Failure {
-    fn from(error: crate::Error) -> Self {
+impl From<crate::client::Error> for Failure {
+    fn from(error: crate::client::Error) -> Self {
         Self { kind: Some(error.kind()), ..Self::new(error.exit_code(), error) }
     }
 }

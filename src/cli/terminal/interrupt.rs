@@ -19,7 +19,7 @@ use signal_hook::iterator::Signals;
 
 use super::exit::{Failure, INTERRUPTED};
 use super::output::{exit_after_stderr, print_stderr, stop_blocking_on_stderr};
-use crate::Waker;
+use crate::client::Waker;
 
 /// How long a command may run after the first signal.
 pub const GRACE: Duration = Duration::from_secs(2);

@@ -26,7 +26,7 @@ use crate::base::ids::NodeId;
 use crate::base::units::counted;
 use crate::client::take_unacknowledged;
 use crate::config::LogFormat;
-use crate::node::RaftStatus;
+use crate::lifecycle::RaftStatus;
 
 /// Lines that wait for a blocked stderr. Further lines are dropped.
 const QUEUED_LINES_MAX: usize = 1024;
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn filter_selects_levels_and_modules() {
         let shows_info =
-            |text| parse_filter(text).unwrap().would_enable("tercet::node", &tracing::Level::INFO);
+            |text| parse_filter(text).unwrap().would_enable("tercet_node::lifecycle", &tracing::Level::INFO);
         for text in ["info", "info,", "debug", "TRACE", "warn,tercet=debug"] {
             assert!(shows_info(text), "{text}");
         }

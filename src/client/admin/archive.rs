@@ -10,20 +10,21 @@
 use super::members::judge_rule_change;
 use crate::base::bytes::ByteReader;
 use crate::base::ids::Offset;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::requests::single::{Pending, Requester, Verdict};
+use crate::cluster::Cluster;
 use crate::entry::{ArchiveRules, ArchivedTopics, FOREVER_NS, Passing, Span};
+use crate::error::Error;
 use crate::protocol::archive::{
     ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
 };
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
+use crate::requests::single::{Pending, Requester, Verdict};
 
 /// A change of the rules makes their copy begin again.
 const RULE_PARTS_MAX: usize = 200;
 
 /// The archive as the leader knows it.
 #[derive(Clone, Debug, Default)]
+#[doc(hidden)]
 pub struct ArchiveState {
     pub rules: ArchiveRules,
     pub log_start: Offset,

@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::requests::single::{Requester, Verdict};
+use crate::cluster::Cluster;
 use crate::entry::{ArchiveRules, Entry};
+use crate::error::Error;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, Piece, PieceRequest};
 use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage, StatusReply};
+use crate::requests::single::{Requester, Verdict};
 
 /// The first attempt to copy a large checkpoint may only make the follower encode it.
 const FOLLOWER_ATTEMPTS: usize = 2;
@@ -39,7 +39,8 @@ pub struct LogSource {
 
 impl Cluster {
     /// Connects when it is first used.
-    pub(crate) fn log_source(&self) -> Result<LogSource, Error> {
+    #[doc(hidden)]
+    pub fn log_source(&self) -> Result<LogSource, Error> {
         Ok(LogSource { requester: Requester::new(self)? })
     }
 }

@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use crate::client::error::Error;
-use crate::client::requests::single::{Requester, Verdict, judge_consumer_error};
+use crate::error::Error;
 use crate::protocol::client::{ClientMessage, ConsumerBinding, ServerMessage};
+use crate::requests::single::{Requester, Verdict, judge_consumer_error};
 
 impl Requester {
     /// `name` can also be that of a partition.
@@ -35,14 +35,16 @@ impl Requester {
     }
 }
 
-impl crate::client::cluster::Cluster {
-    pub(crate) fn fetch_binding(&self, name: &str) -> Result<ConsumerBinding<'static>, Error> {
-        crate::client::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;
+impl crate::cluster::Cluster {
+    #[doc(hidden)]
+    pub fn fetch_binding(&self, name: &str) -> Result<ConsumerBinding<'static>, Error> {
+        crate::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;
         Requester::new(self)?.fetch_binding(name)
     }
 
-    pub(crate) fn find_binding(&self, name: &str) -> Result<Option<ConsumerBinding<'static>>, Error> {
-        crate::client::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;
+    #[doc(hidden)]
+    pub fn find_binding(&self, name: &str) -> Result<Option<ConsumerBinding<'static>>, Error> {
+        crate::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;
         Requester::new(self)?.find_binding(name)
     }
 }

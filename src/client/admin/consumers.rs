@@ -7,18 +7,18 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::admin::archive::Reader;
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::base::text::shown;
-use crate::client::admin::archive::Reader;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::producer_name::check_consumer_name;
-use crate::client::requests::single::{Requester, Verdict, judge_consumer_error};
+use crate::cluster::Cluster;
 use crate::entry::{consumer_of, partitions_in, split_partition};
+use crate::error::Error;
+use crate::producer_name::check_consumer_name;
 use crate::protocol::client::{
     ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, Opening, RequestErrorCode,
     SEARCHED_BYTES_MAX, SEARCHED_MAX, ServerMessage, Waiting, WorkerRow,
 };
+use crate::requests::single::{Requester, Verdict, judge_consumer_error};
 
 /// How long the leader may search for waiting events. The next call continues there.
 const SEARCH_NS: u64 = 3 * crate::base::clock::NS_PER_S;
@@ -217,7 +217,8 @@ impl Cluster {
     }
 
     /// The consumers and partitions that may read a topic, with their positions.
-    pub(crate) fn list_consumers_of(&self, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
+    #[doc(hidden)]
+    pub fn list_consumers_of(&self, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
         let mut requester = Requester::new(self)?;
         let mut all: Vec<ConsumerStatus> = Vec::new();
         loop {
@@ -244,7 +245,8 @@ impl Cluster {
     }
 
     /// `is_forced`: the consumer is also deleted if its state has rows. Those stay.
-    pub(crate) fn delete_consumer_with(&self, name: &str, is_forced: bool) -> Result<ConsumerStatus, Error> {
+    #[doc(hidden)]
+    pub fn delete_consumer_with(&self, name: &str, is_forced: bool) -> Result<ConsumerStatus, Error> {
         check_consumer_name(name)?;
         let status = self.consumer_status(name);
         let mut requester = Requester::new(self)?;

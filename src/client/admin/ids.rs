@@ -2,10 +2,10 @@
 
 use super::members::judge_rule_change;
 use crate::base::limits::{IDS_MAX, TOPIC_BYTES_MAX};
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::requests::single::Requester;
+use crate::cluster::Cluster;
+use crate::error::Error;
 use crate::protocol::client::{ClientMessage, IdsChange};
+use crate::requests::single::Requester;
 
 impl Cluster {
     /// Sets how many ids a topic without a rule keeps at most, from 1 to 1,000,000. Each needs 100 to 250 bytes on every node.
@@ -31,7 +31,8 @@ impl Cluster {
             .ask(|request_id, _| ClientMessage::ChangeIds { request_id, change }, judge_rule_change)
     }
 
-    pub(crate) fn list_ids(&self) -> Result<crate::protocol::client::IdsReply<'static>, Error> {
+    #[doc(hidden)]
+    pub fn list_ids(&self) -> Result<crate::protocol::client::IdsReply<'static>, Error> {
         Requester::new(self)?.ask(
             |request_id, _| ClientMessage::ListIds { request_id },
             |answer| match answer {

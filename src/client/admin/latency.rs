@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::requests::single::{Requester, Verdict};
+use crate::cluster::Cluster;
+use crate::error::Error;
 pub use crate::protocol::client::STAGES;
 use crate::protocol::client::{ClientMessage, EventTimes, LatencyReply, ServerMessage};
+use crate::requests::single::{Requester, Verdict};
 
 /// The leader's measurements.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Latency {
     pub leader_id: u16,
     /// The slowest events of the last one to two minutes.
@@ -21,6 +22,7 @@ pub struct Latency {
 }
 
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct SlowEvent {
     pub offset: u64,
     /// The node that completed the majority.
@@ -63,7 +65,8 @@ impl Latency {
 
 impl Cluster {
     /// Asks the leader where the time of events went.
-    pub(crate) fn latency(&self) -> Result<Latency, Error> {
+    #[doc(hidden)]
+    pub fn latency(&self) -> Result<Latency, Error> {
         Requester::new(self)?.ask(
             |request_id, _| ClientMessage::LatencyQuery { request_id },
             |answer| match answer {

@@ -10,18 +10,18 @@
 
 use std::time::{Duration, Instant};
 
+use crate::admin::status::{NodeStatus, StandbyProgress};
 use crate::base::address::{Address, AddressError};
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
-use crate::client::admin::status::{NodeStatus, StandbyProgress};
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::error::warn::GivenWarnings;
-use crate::client::producer_name::check_name;
-use crate::client::requests::single::{Requester, Verdict};
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::error::warn::GivenWarnings;
+use crate::producer_name::check_name;
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientMessage, LeaderMembers, MemberChange, MemberRow, MembersAnswer,
     NodeRole, ProducerRow, RequestErrorCode, ServerMessage,
 };
+use crate::requests::single::{Requester, Verdict};
 
 /// A learner that is disconnected for this long gives way to another incarnation that tries to connect. Longer than the
 /// pause between two connection attempts, so that two directories of one node don't alternate.
@@ -243,7 +243,8 @@ impl Cluster {
     }
 
     /// Like `remove_member`, even if the other voters lack archived events that this node has.
-    pub(crate) fn remove_member_anyway(&self, node: u16) -> Result<Members, Error> {
+    #[doc(hidden)]
+    pub fn remove_member_anyway(&self, node: u16) -> Result<Members, Error> {
         self.remove_with(node, ChangeKind::RemoveAnyway)
     }
 
@@ -352,7 +353,8 @@ impl Cluster {
     }
 
     /// Tries a request that only an administrator may send.
-    pub(crate) fn is_administrator(&self) -> Result<bool, Error> {
+    #[doc(hidden)]
+    pub fn is_administrator(&self) -> Result<bool, Error> {
         // Only a client with a certificate has limited permissions.
         if self.credentials.is_none() {
             return Ok(true);

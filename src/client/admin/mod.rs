@@ -1,7 +1,6 @@
 //! The calls of operators, such as those for members, consumers and topics. `requests/single.rs` repeats each until it is answered.
 
 pub(super) mod archive;
-#[cfg(feature = "node")]
 pub(super) mod backup;
 mod bindings;
 pub(super) mod consumers;

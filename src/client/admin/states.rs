@@ -3,12 +3,13 @@
 //! The request names what the state must include, and is repeated until the leader has such a result. So an election loses nothing.
 
 use crate::base::ids::{LogIndex, NodeId};
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::requests::single::{Requester, Verdict};
+use crate::cluster::Cluster;
+use crate::error::Error;
 use crate::protocol::client::{ClientMessage, CompareOutcome, CompareRequest, ServerMessage};
+use crate::requests::single::{Requester, Verdict};
 
-pub(crate) struct ComparedStates {
+#[doc(hidden)]
+pub struct ComparedStates {
     /// The last event that the states include.
     pub offset: u64,
     /// The nodes that had the majority's state. Empty: there was no majority.
@@ -17,14 +18,16 @@ pub(crate) struct ComparedStates {
 
 impl Cluster {
     /// Waits for a comparison with all that is committed now.
-    pub(crate) fn compare_states(&self) -> Result<ComparedStates, Error> {
+    #[doc(hidden)]
+    pub fn compare_states(&self) -> Result<ComparedStates, Error> {
         let mut requester = Requester::new(self)?;
         let offset = requester.committed()?.last_offset;
         requester.compare_states(CompareRequest { offset, stored_index: LogIndex::ZERO, trusted: None })
     }
 
     /// Waits for a valid snapshot with all that is committed now.
-    pub(crate) fn take_snapshot(&self, trusted: Option<u16>) -> Result<ComparedStates, Error> {
+    #[doc(hidden)]
+    pub fn take_snapshot(&self, trusted: Option<u16>) -> Result<ComparedStates, Error> {
         // Only a leader writes outputs, and a snapshot must follow its outputs.
         trusted.map(|node| self.transfer_leadership(node)).transpose()?;
         let mut requester = Requester::new(self)?;

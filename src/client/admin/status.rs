@@ -12,15 +12,14 @@ use std::time::Duration;
 
 use crate::base::ids::{ClusterId, Offset};
 use crate::base::status::{NodeMetrics, PeerMetrics, StatusText, TextKind};
-use crate::client::cluster::Server;
-use crate::client::cluster::{Cluster, explain_other_id};
-use crate::client::error::Error;
-use crate::client::links::{Flow, Handler, LinkRef, Links};
-use crate::client::requests::question::Question;
+use crate::cluster::{Cluster, Server, explain_other_id};
 use crate::entry::Durability;
+use crate::error::Error;
+use crate::links::{Flow, Handler, LinkRef, Links};
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, NodeRole, Purpose, ServerMessage, StatusReply,
 };
+use crate::requests::question::Question;
 
 const INBOX_BYTES: usize = 32 << 10;
 
@@ -42,7 +41,8 @@ pub struct NodeStatus {
     /// Its cluster, as in a [`Position`](crate::Position).
     pub cluster_id: ClusterId,
     /// The id in its data directory.
-    pub(crate) formatted_id: ClusterId,
+    #[doc(hidden)]
+    pub formatted_id: ClusterId,
     /// The node.
     pub node_id: u16,
     /// Its role.
@@ -80,9 +80,12 @@ pub struct NodeStatus {
     /// Counters by name. The names can change between versions.
     pub counters: Vec<(String, u64)>,
     /// The counters that Tercet's own code reads.
-    pub(crate) metrics: Box<NodeMetrics>,
-    pub(crate) peer_metrics: BTreeMap<u16, PeerMetrics>,
-    pub(crate) texts: Vec<StatusText>,
+    #[doc(hidden)]
+    pub metrics: Box<NodeMetrics>,
+    #[doc(hidden)]
+    pub peer_metrics: BTreeMap<u16, PeerMetrics>,
+    #[doc(hidden)]
+    pub texts: Vec<StatusText>,
 }
 
 /// How far a member has received the leader's log.
@@ -117,7 +120,8 @@ pub struct StandbyProgress {
 
 impl NodeStatus {
     /// The other members that are standby nodes. Only the leader knows their progress.
-    pub(crate) fn standbys(&self) -> impl Iterator<Item = (u16, Option<StandbyProgress>)> {
+    #[doc(hidden)]
+    pub fn standbys(&self) -> impl Iterator<Item = (u16, Option<StandbyProgress>)> {
         self.peers.iter().filter_map(|peer| {
             let metrics = self.metrics_of_peer(peer.node_id);
             let progress = StandbyProgress {
@@ -130,16 +134,19 @@ impl NodeStatus {
     }
 
     /// Of a node that it doesn't know, all are zero.
-    pub(crate) fn metrics_of_peer(&self, peer: u16) -> PeerMetrics {
+    #[doc(hidden)]
+    pub fn metrics_of_peer(&self, peer: u16) -> PeerMetrics {
         self.peer_metrics.get(&peer).copied().unwrap_or_default()
     }
 
     /// `None`: the node has no such text, or hides it from this client.
-    pub(crate) fn find_text(&self, kind: TextKind) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn find_text(&self, kind: TextKind) -> Option<&str> {
         self.texts.iter().find(|text| text.kind == kind).map(|text| &*text.text)
     }
 
-    pub(crate) fn add_counter(&mut self, name: &str, value: u64) {
+    #[doc(hidden)]
+    pub fn add_counter(&mut self, name: &str, value: u64) {
         self.counters.push((name.to_owned(), value));
         match name.split_once('.').and_then(|(name, peer)| Some((name, peer.parse().ok()?))) {
             Some((name, peer)) => self.peer_metrics.entry(peer).or_default().set(name, value),
@@ -147,7 +154,8 @@ impl NodeStatus {
         }
     }
 
-    pub(super) fn of(formatted_id: ClusterId, reply: &StatusReply<'_>, texts: &[StatusText]) -> Self {
+    #[doc(hidden)]
+    pub fn of(formatted_id: ClusterId, reply: &StatusReply<'_>, texts: &[StatusText]) -> Self {
         let peers = reply.peers.iter().map(|peer| PeerStatus {
             node_id: peer.node_id.0,
             is_connected: peer.connected,
@@ -300,14 +308,16 @@ impl Cluster {
     }
 
     /// Finds the leader, and asks it for its status. Fails if no leader answers in time.
-    pub(crate) fn leader_status(&self) -> Result<NodeStatus, Error> {
+    #[doc(hidden)]
+    pub fn leader_status(&self) -> Result<NodeStatus, Error> {
         super::Requester::new(self)?.leader_status()
     }
 
     /// Like [`status`](Self::status), but with all servers. Those that answer have an address, the others are named as in
     /// the list.
     #[expect(clippy::type_complexity, reason = "an alias would only hide it")]
-    pub(crate) fn status_by_name(&self) -> Result<Vec<(String, Result<NodeStatus, Error>)>, Error> {
+    #[doc(hidden)]
+    pub fn status_by_name(&self) -> Result<Vec<(String, Result<NodeStatus, Error>)>, Error> {
         let name = |server: &Server, address: Option<SocketAddr>, is_answer| match address {
             Some(address) if is_answer => address.to_string(),
             _ => server.address.to_string(),

@@ -5,14 +5,14 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::StartAt;
 use crate::base::ids::Offset;
-use crate::client::StartAt;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::requests::single::{Requester, Verdict};
-use crate::client::subscriber::filter::Filter;
+use crate::cluster::Cluster;
 use crate::entry::{ArchivedTopic, Span, TopicCounts, TopicRow};
+use crate::error::Error;
 use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
+use crate::requests::single::{Requester, Verdict};
+use crate::subscriber::filter::Filter;
 
 /// The events of a topic that the log and the archive keep.
 ///
@@ -102,7 +102,8 @@ impl Cluster {
     }
 
     /// Whether this client may read all topics. False also if the request fails.
-    pub(crate) fn may_read_all(&self) -> bool {
+    #[doc(hidden)]
+    pub fn may_read_all(&self) -> bool {
         Requester::new(self).is_ok_and(|mut requester| requester.may_read_all())
     }
 
@@ -119,7 +120,8 @@ impl Cluster {
     }
 
     /// The matching topics of the deleted events in a span. A row can include later events. `None`: the node can't say.
-    pub(crate) fn list_deleted(&self, filter: &str, span: Span) -> Option<Vec<(Box<str>, TopicRow)>> {
+    #[doc(hidden)]
+    pub fn list_deleted(&self, filter: &str, span: Span) -> Option<Vec<(Box<str>, TopicRow)>> {
         let (counts, first) = self.count_topics(filter, span.first, span.next).ok()?;
         (first == span.first).then(|| counts.into_rows())
     }
@@ -204,11 +206,11 @@ impl Requester {
     }
 }
 
-#[cfg(feature = "node")]
 impl Cluster {
     /// The topics of the deleted events before `end`, as far back as the node knows them: the first offset of each part, and its
     /// encoded rows.
-    pub(crate) fn read_deleted_topics(&self, end: Offset) -> Result<Vec<(Offset, Vec<u8>)>, Error> {
+    #[doc(hidden)]
+    pub fn read_deleted_topics(&self, end: Offset) -> Result<Vec<(Offset, Vec<u8>)>, Error> {
         let mut requester = Requester::with_purpose(self, Purpose::Subscriber)?;
         // A node knows the topics without gaps from some event on, so a binary search finds that event.
         let mut unknown = Offset::ZERO;

@@ -3,10 +3,10 @@
 //! The old leader's reply can be outdated, so the new term comes from a status. A transfer changes no membership.
 
 use crate::base::ids::NodeId;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::requests::single::{Requester, Verdict};
+use crate::cluster::Cluster;
+use crate::error::Error;
 use crate::protocol::client::{ClientMessage, NodeRole, ServerMessage, TransferOutcome};
+use crate::requests::single::{Requester, Verdict};
 
 impl Cluster {
     /// Moves leadership to another node, without an error to any client. Returns the new leader's term.

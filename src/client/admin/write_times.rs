@@ -6,26 +6,27 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::admin::archive::Reader;
 use crate::base::ids::Offset;
 use crate::base::units::utc_text;
-use crate::client::admin::archive::Reader;
-use crate::client::cluster::Cluster;
-use crate::client::cluster::check::{CHECK_INTERVAL, Check};
-use crate::client::error::Error;
-use crate::client::error::warn::log_warnings;
-use crate::client::requests::single::{Requester, Verdict};
-use crate::client::subscriber::filter::Filter;
-use crate::client::system::unix_ns;
+use crate::cluster::Cluster;
+use crate::cluster::check::{CHECK_INTERVAL, Check};
 use crate::entry::{Span, TopicRow};
+use crate::error::Error;
+use crate::error::warn::log_warnings;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion};
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
+use crate::requests::single::{Requester, Verdict};
+use crate::subscriber::filter::Filter;
+use crate::system::unix_ns;
 
 /// The longest wait for a check that only finds wrong clocks.
 const CLOCK_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where a time window ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum WindowEnd {
+#[doc(hidden)]
+pub enum WindowEnd {
     /// Before this offset, whatever is written later.
     At(u64),
     /// The leader's clock reaches that time after this pause.
@@ -75,7 +76,8 @@ impl Cluster {
     }
 
     /// Like `offset_since_in`, but the caller shows the warnings.
-    pub(crate) fn find_offset_since_in(
+    #[doc(hidden)]
+    pub fn find_offset_since_in(
         &self,
         filters: &[&str],
         time: SystemTime,
@@ -226,7 +228,8 @@ impl Cluster {
     }
 
     /// Where a time window ends, as the leader knows it now.
-    pub(crate) fn window_end(&self, time: SystemTime) -> Result<WindowEnd, Error> {
+    #[doc(hidden)]
+    pub fn window_end(&self, time: SystemTime) -> Result<WindowEnd, Error> {
         let unix_ns = unix_ns(time);
         Requester::new(self)?.ask(
             |request_id, _| ClientMessage::WindowEnd { request_id, unix_ns },

@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use crate::base::address::Address;
 use crate::base::ids::{ClusterId, NodeId};
 use crate::base::limits::NODES_MAX;
-use crate::client::system::process::lock_unless_forked;
 use crate::protocol::client::{MemberStart, Purpose};
+use crate::system::process::lock_unless_forked;
 
 /// While a node moves, some nodes report its old address and some its new one.
 const REPORTS_PER_NODE: usize = 2;

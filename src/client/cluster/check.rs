@@ -5,14 +5,15 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::error::Error;
+use crate::error::Error;
 
 /// Waiting calls run the check at least this often.
 pub(in super::super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The function of [`Cluster::with_check`](crate::Cluster::with_check).
 #[derive(Clone)]
-pub(crate) struct Check(Arc<dyn Fn() -> bool + Send + Sync>);
+#[doc(hidden)]
+pub struct Check(Arc<dyn Fn() -> bool + Send + Sync>);
 
 // After a panic in the function, the next call runs it again. The client itself stays valid.
 impl UnwindSafe for Check {}

@@ -22,19 +22,18 @@ use crate::base::limits::NODES_MAX;
 use crate::base::text::shown;
 use crate::base::threads::spawn_without_signals;
 use crate::base::units::age_text;
-use crate::client::cluster::addresses::KnownAddresses;
-use crate::client::cluster::check::Check;
-use crate::client::error::warn::warn;
+use crate::cluster::addresses::KnownAddresses;
+use crate::cluster::check::Check;
+use crate::error::warn::warn;
 use crate::net::{CredentialFiles, Credentials, LookUp, look_up};
-
-use crate::base::settings::SecuritySettings;
 
 /// Once one server has an address, the lookups of the others have this much more time.
 const OTHER_LOOKUPS_LIMIT: Duration = Duration::from_millis(100);
 
 /// A server of the list.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Server {
+#[doc(hidden)]
+pub struct Server {
     pub(crate) address: Address,
     /// The result of the first lookup. Empty: the name had no address yet.
     pub(crate) known: Vec<SocketAddr>,
@@ -78,18 +77,23 @@ impl From<SocketAddr> for Server {
 /// started later.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    pub(crate) servers: Vec<Server>,
+    #[doc(hidden)]
+    pub servers: Vec<Server>,
     /// A name is looked up again when it has no address, or no connection is possible.
     pub(crate) look_up: LookUp,
     pub(crate) client_name: String,
-    pub(crate) credentials: Option<CredentialFiles>,
+    #[doc(hidden)]
+    pub credentials: Option<CredentialFiles>,
     /// The client to which the certificate belongs. A node's certificate has none.
-    pub(crate) certificate_name: Option<String>,
-    pub(crate) timeout: Duration,
+    #[doc(hidden)]
+    pub certificate_name: Option<String>,
+    #[doc(hidden)]
+    pub timeout: Duration,
     /// Publishers and consumers only warn at the timeout.
     pub(super) retries_forever: bool,
     /// A refusal by half of the servers is final if the others seem to be down. Otherwise all servers must refuse.
-    pub(crate) accepts_majority_refusal: bool,
+    #[doc(hidden)]
+    pub accepts_majority_refusal: bool,
     /// How long a wait for the network spins before it sleeps.
     pub(crate) spin: Duration,
     /// Limit for connecting to a node, and again for its handshake.
@@ -100,7 +104,8 @@ pub struct Cluster {
     /// The expected cluster. `None`: the one that answers first.
     pub(crate) cluster_id: Option<ClusterId>,
     /// The id that the list of servers begins with. Unlike `cluster_id`, it applies to control connections too.
-    pub(crate) required_id: Option<ClusterId>,
+    #[doc(hidden)]
+    pub required_id: Option<ClusterId>,
     /// The program's function that can interrupt a waiting call.
     pub(crate) check: Option<Check>,
     /// Where the nodes are now. All clients of this cluster use it.
@@ -196,7 +201,8 @@ impl Cluster {
         Self { system, ..self }.leave_pool()
     }
 
-    pub(crate) fn start_stopwatch(&self) -> Stopwatch {
+    #[doc(hidden)]
+    pub fn start_stopwatch(&self) -> Stopwatch {
         Stopwatch::start(&self.system)
     }
 
@@ -265,7 +271,8 @@ impl Cluster {
     }
 
     /// Whether the clients of this value and its clones have used two clusters, for example before and after a restore.
-    pub(crate) fn is_replaced(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_replaced(&self) -> bool {
         self.addresses.is_cluster_replaced()
     }
 
@@ -370,8 +377,9 @@ impl Cluster {
     }
 
     /// Uses the certificate of a node, if it has one.
-    pub(crate) fn with_certificate_of(self, node: &SecuritySettings) -> Result<Self, Error> {
-        match CredentialFiles::of_node(node) {
+    #[doc(hidden)]
+    pub fn with_certificate_of(self, node: Option<CredentialFiles>) -> Result<Self, Error> {
+        match node {
             Some(files) => self.with_credentials(files),
             None => Ok(self),
         }
@@ -384,7 +392,8 @@ impl Cluster {
 }
 
 /// Parses an id as `tercet status --json` prints it. An empty text is an error, so that a script's unset variable can't turn a check off.
-pub(crate) fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
+#[doc(hidden)]
+pub fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
     const DIGITS: usize = 32;
     let text = text.trim();
     let is_complete = text.len() == DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use crate::client::admin::status::NodeStatus;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
-use crate::client::system::Stopwatch;
+use crate::admin::status::NodeStatus;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::error::warn::warn;
+use crate::system::Stopwatch;
 
 /// After this time a call says what it waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);

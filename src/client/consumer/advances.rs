@@ -14,11 +14,11 @@ use super::outputs::Outputs;
 use super::partitions::Progress;
 use crate::base::ids::{Epoch, ProducerId, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
-use crate::client::error::Error;
-use crate::client::links::{LinkRef, Links};
-use crate::client::requests::queue::Answer;
 use crate::entry::{PARTITIONS, Replay};
+use crate::error::Error;
+use crate::links::{LinkRef, Links};
 use crate::protocol::client::{Advance, ClientMessage, ConsumerOpened};
+use crate::requests::queue::Answer;
 
 struct Request {
     progress: Progress,

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use super::driver::Driver;
 use crate::base::threads::spawn_without_signals;
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
-use crate::client::system::process::Process;
-use crate::client::system::wait_for_any;
+use crate::error::Error;
+use crate::error::warn::warn;
+use crate::system::process::Process;
+use crate::system::wait_for_any;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The longest wait for space in a ring. A call of the program can consume the notification that the thread waits for.

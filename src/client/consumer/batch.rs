@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use super::engine::Size;
 use super::{Consumer, Outputs};
-use crate::client::error::Error;
-use crate::client::subscriber::{KeptEvent, StoredEvent};
+use crate::error::Error;
+use crate::subscriber::{KeptEvent, StoredEvent};
 
 /// The events of one call of [`Consumer::run_batch`], in order, each with its own [`Outputs`]. There is at least one.
 pub struct Batch {

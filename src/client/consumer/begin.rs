@@ -12,9 +12,9 @@ use std::time::Duration;
 use super::engine::Size;
 use super::run::{explain, has_rejected};
 use super::{Consumer, Outputs};
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
-use crate::client::subscriber::StoredEvent;
+use crate::error::Error;
+use crate::error::warn::warn;
+use crate::subscriber::StoredEvent;
 
 impl Consumer {
     /// Begins an attempt to process the next event, and returns the event and empty [`Outputs`]. End it with [`commit`](Self::commit)

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use super::engine::{Deadline, Engine};
 use crate::base::clock::NS_PER_MS;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::links::{LinkRef, Links, Waker};
-use crate::client::requests::queue::{Answer, Queue, Requests, SHORT_WAIT};
-use crate::client::requests::single::Requester;
-use crate::client::system::ns;
+use crate::cluster::Cluster;
 use crate::entry::partitions_in;
+use crate::error::Error;
+use crate::links::{LinkRef, Links, Waker};
 use crate::protocol::client::{Purpose, ServerMessage};
+use crate::requests::queue::{Answer, Queue, Requests, SHORT_WAIT};
+use crate::requests::single::Requester;
+use crate::system::ns;
 
 /// A busy caller sends and receives at least this often.
 const TURN_INTERVAL_NS: u64 = NS_PER_MS;

@@ -46,16 +46,15 @@ use std::time::Duration;
 
 use self::background::Handle;
 pub use self::batch::Batch;
-#[cfg(feature = "node")]
-pub(crate) use self::outputs::ERROR_BYTES_MAX;
+pub use self::outputs::ERROR_BYTES_MAX;
 pub use self::outputs::Outputs;
 use self::readers::Readers;
 pub use self::run::Reject;
 use super::error::Error;
 use super::links::Waker;
 use super::subscriber::StoredEvent;
-use crate::client::consumer::standby::Standby;
-use crate::client::error::warn::warn;
+use crate::consumer::standby::Standby;
+use crate::error::warn::warn;
 
 /// Reads events like a [`Subscriber`](crate::Subscriber), and continues where it stopped, on whatever machine: the cluster stores its position.
 ///
@@ -145,7 +144,8 @@ pub struct Consumer {
 
 impl Consumer {
     /// Whether the consumer was created with the start that this program has given.
-    pub(crate) const fn is_new(&self) -> bool {
+    #[doc(hidden)]
+    pub const fn is_new(&self) -> bool {
         self.is_new
     }
 
@@ -181,7 +181,8 @@ impl Consumer {
     }
 
     /// Like [`next`](Self::next), but earlier events aren't done before [`finish_before`](Self::finish_before).
-    pub(crate) fn next_open(&mut self, timeout: Duration) -> Result<Option<StoredEvent<'_>>, Error> {
+    #[doc(hidden)]
+    pub fn next_open(&mut self, timeout: Duration) -> Result<Option<StoredEvent<'_>>, Error> {
         self.take_next(timeout, false)
     }
 
@@ -197,19 +198,22 @@ impl Consumer {
     }
 
     /// The returned events are done. The last one is only if it is before this offset; otherwise it comes again.
-    pub(crate) fn finish_before(&mut self, offset: u64) {
+    #[doc(hidden)]
+    pub fn finish_before(&mut self, offset: u64) {
         if let Ok(mut driver) = self.driver.lock() {
             driver.engine_mut().finish_returned(offset);
         }
     }
 
     /// The offset of the next event that this program reads. `None`: it has no partitions.
-    pub(crate) fn position(&self) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn position(&self) -> Option<u64> {
         self.driver.lock().ok()?.engine().partitions.next_read().map(|position| position.0)
     }
 
     /// The last committed event, as the node that it reads has reported it.
-    pub(crate) fn last_offset(&self) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn last_offset(&self) -> Option<u64> {
         self.readers.front().last_offset()
     }
 

@@ -14,20 +14,20 @@ use super::outputs::dead_letter_topic;
 use super::partitions::{BEHIND, FRONT};
 use super::readers::Readers;
 use super::worker::Worker;
+use crate::admin::archive::Reader;
 use crate::base::ids::Offset;
-use crate::client::admin::archive::Reader;
-use crate::client::cluster::Cluster;
-use crate::client::consumer::standby::Standby;
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
-use crate::client::producer_name::check_consumer_name;
-use crate::client::read::{Read, ReadFrom};
-use crate::client::requests::single::Requester;
-use crate::client::subscriber::filter::Filter;
-use crate::client::subscriber::{StartAt, Subscriber};
-use crate::client::table::{State, Table};
+use crate::cluster::Cluster;
+use crate::consumer::standby::Standby;
 use crate::entry::{PARTITIONS, Passing};
+use crate::error::Error;
+use crate::error::warn::warn;
+use crate::producer_name::check_consumer_name;
 use crate::protocol::client::Opening;
+use crate::read::{Read, ReadFrom};
+use crate::requests::single::Requester;
+use crate::subscriber::filter::Filter;
+use crate::subscriber::{StartAt, Subscriber};
+use crate::table::{State, Table};
 
 impl Cluster {
     /// Opens a consumer: a reader whose position the cluster stores. A new one starts at `start`, a known one continues where it

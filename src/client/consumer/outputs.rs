@@ -9,26 +9,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::partitions::Progress;
 use crate::base::ids::{Offset, Sequence};
-#[cfg(feature = "node")]
-use crate::base::limits::{BATCH_EVENTS_MAX, SERVICE_OUTPUTS_BYTES_MAX};
-use crate::base::limits::{EVENT_BYTES_MAX, REPLY_BYTES_MAX, WRITES_MAX};
+use crate::base::limits::{
+    BATCH_EVENTS_MAX, EVENT_BYTES_MAX, REPLY_BYTES_MAX, SERVICE_OUTPUTS_BYTES_MAX, WRITES_MAX,
+};
 use crate::base::text::shown;
-use crate::client::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
-use crate::client::error::Error;
-use crate::client::publisher::Event;
-use crate::client::subscriber::StoredEvent;
-use crate::client::system::System;
-use crate::client::table::{StateOfEvent, Write, check_key};
+use crate::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
 use crate::entry::{
     DEAD_LETTER_SUFFIX, EventParts, EventView, INCOMPLETE_LETTER, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
     LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, REPLY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, Trace,
     checked_events, encode_event, next_checked,
 };
+use crate::error::Error;
+use crate::publisher::Event;
+use crate::subscriber::StoredEvent;
+use crate::system::System;
+use crate::table::{StateOfEvent, Write, check_key};
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
 const POSITION: &str = "tercet.position";
 /// Most bytes of a dead letter's error.
-pub(crate) const ERROR_BYTES_MAX: usize = 1024;
+#[doc(hidden)]
+pub const ERROR_BYTES_MAX: usize = 1024;
 
 /// The limit of the outputs for one event.
 #[derive(Clone, Copy, Debug)]
@@ -45,10 +46,8 @@ impl Limit {
         bytes: EVENT_BYTES_MAX,
         text: "1024 events or 1 MiB (each put, delete, timer and cancel counts as an event)",
     };
-    #[cfg(feature = "node")]
     const OF_SERVICE: Self = Self { count: usize::MAX, bytes: SERVICE_OUTPUTS_BYTES_MAX, text: "64 MiB" };
     /// Events from before cluster version 10 must keep their results.
-    #[cfg(feature = "node")]
     const OF_OLD_EVENTS: Self =
         Self { count: BATCH_EVENTS_MAX, bytes: EVENT_BYTES_MAX, text: "64 events or 1 MiB" };
 }
@@ -131,8 +130,8 @@ impl Outputs {
         Self { written_unix_ns: Some(unix_ns), ..self }
     }
 
-    #[cfg(feature = "node")]
-    pub(crate) fn of_service(
+    #[doc(hidden)]
+    pub fn of_service(
         writer: &Arc<str>,
         event: &StoredEvent<'_>,
         first_sequence: Sequence,
@@ -222,8 +221,8 @@ impl Outputs {
     }
 
     /// Lends the memory for the reply, and takes it back with the reply.
-    #[cfg(feature = "node")]
-    pub(crate) const fn swap_reply(&mut self, reply: &mut Vec<u8>) {
+    #[doc(hidden)]
+    pub const fn swap_reply(&mut self, reply: &mut Vec<u8>) {
         std::mem::swap(&mut self.reply, reply);
     }
 
@@ -423,7 +422,8 @@ impl Outputs {
 
     /// Publishes the event itself, because its handler has failed. If its attributes don't fit, the largest ones are left out, and
     /// the mark of a row and the key last. Returns the text of the error, which then says so.
-    pub(crate) fn send_dead_letter(
+    #[doc(hidden)]
+    pub fn send_dead_letter(
         &mut self,
         consumer: &str,
         event: &StoredEvent<'_>,
@@ -468,7 +468,8 @@ impl Outputs {
     }
 
     /// The first error of a call, which the handler may have ignored.
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn check(&self) -> Result<(), Error> {
         self.error.clone().map_or(Ok(()), Err)
     }
 
@@ -483,7 +484,8 @@ impl Outputs {
     }
 
     /// The number of outputs, and the encoded events.
-    pub(crate) fn into_encoded(self) -> (u32, Vec<u8>) {
+    #[doc(hidden)]
+    pub fn into_encoded(self) -> (u32, Vec<u8>) {
         let traced = self
             .trace
             .as_deref()
@@ -516,7 +518,7 @@ pub(super) fn is_dead_letter_topic(topic: &str) -> bool {
     topic.ends_with(DEAD_LETTER_SUFFIX)
 }
 
-#[cfg(all(test, feature = "node"))]
+#[cfg(test)]
 mod tests {
     use super::{Event, Outputs, Sequence, StoredEvent, checked_events, encode_event, next_checked};
 

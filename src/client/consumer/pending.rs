@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::client::exit::{self, Unacknowledged};
+use crate::exit::{self, Unacknowledged};
 
 pub(super) struct PendingPosition {
     name: String,

@@ -14,10 +14,10 @@ use super::advances::Advances;
 use super::partitions::{BEHIND, FRONT, NEAR, Partitions, Retry, State};
 use super::requests::ConsumerRequests;
 use crate::base::ids::Offset;
-use crate::client::error::Error;
-use crate::client::subscriber::{KeptEvent, Passed, StoredEvent, Subscriber};
-use crate::client::wait::sealed::Wait;
 use crate::entry::{Passing, partition_of};
+use crate::error::Error;
+use crate::subscriber::{KeptEvent, Passed, StoredEvent, Subscriber};
+use crate::wait::sealed::Wait;
 
 /// The next event of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

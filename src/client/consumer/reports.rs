@@ -6,7 +6,7 @@ use super::readers::Found;
 use super::worker::{OtherProgram, Worker};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
-use crate::client::error::warn::warn;
+use crate::error::warn::warn;
 
 /// At most one failed attempt is reported in this time.
 const INTERVAL_NS: u64 = 60 * NS_PER_S;

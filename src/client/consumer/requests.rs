@@ -19,16 +19,16 @@ use super::partitions::Progress;
 use super::worker::{WORK_ID, Worker};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{ProducerId, Term};
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
-use crate::client::links::{LinkRef, Links};
-use crate::client::requests::queue::{Answer, Requests};
-use crate::client::requests::single::{Verdict, judge_consumer_error};
-use crate::client::subscriber::Passed;
 use crate::entry::{PARTITIONS, partition_name, partitions_in};
+use crate::error::Error;
+use crate::error::warn::warn;
+use crate::links::{LinkRef, Links};
 use crate::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, RequestErrorCode, ServerMessage, Suspects,
 };
+use crate::requests::queue::{Answer, Requests};
+use crate::requests::single::{Verdict, judge_consumer_error};
+use crate::subscriber::Passed;
 
 /// This bit is set in the id of a request that opens a partition. The low bits are the partition's number.
 const OPEN_ID: u64 = 1 << 62;
@@ -428,7 +428,7 @@ impl ConsumerRequests {
 #[cfg(test)]
 mod tests {
     use super::{ConsumerRequests, Requests, Worker};
-    use crate::client::cluster::Cluster;
+    use crate::cluster::Cluster;
 
     #[test]
     fn open_of_a_lost_partition_holds_up_nobody() {

@@ -6,8 +6,8 @@ use std::error::Error as StdError;
 use std::time::Duration;
 
 use super::{Consumer, Outputs};
-use crate::client::error::Error;
-use crate::client::subscriber::StoredEvent;
+use crate::error::Error;
+use crate::subscriber::StoredEvent;
 
 /// A handler's error: no later attempt can succeed, so the event becomes a dead letter at once. It can also be the
 /// [source](std::error::Error::source) of the handler's error. See [`Consumer::run`].

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use crate::base::ids::ClusterId;
-use crate::client::subscriber::filter::Filter;
-use crate::client::system::process::lock_unless_forked;
+use crate::subscriber::filter::Filter;
+use crate::system::process::lock_unless_forked;
 
 /// The consumers of this process that began by standing by.
 static ALL: Mutex<Vec<Weak<Standby>>> = Mutex::new(Vec::new());

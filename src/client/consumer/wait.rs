@@ -7,8 +7,8 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
 use super::Consumer;
-use crate::client::error::Error;
-use crate::client::wait::{Client, sealed::Wait};
+use crate::error::Error;
+use crate::wait::{Client, sealed::Wait};
 
 impl Client for Consumer {}
 

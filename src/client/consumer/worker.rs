@@ -14,10 +14,10 @@ use super::lease::{Lease, WorkRequest};
 use super::takeover::Takeover;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::Offset;
-use crate::client::error::warn::warn;
-use crate::client::links::{LinkRef, Links};
-use crate::client::system::System;
+use crate::error::warn::warn;
+use crate::links::{LinkRef, Links};
 use crate::protocol::client::{Assignment, ClientMessage, Work};
+use crate::system::System;
 
 /// This bit is set in the id of each `work` request.
 pub(super) const WORK_ID: u64 = 1 << 63;

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::client::error::Error;
+use crate::error::Error;
 
 /// What a program can do about an [`Error`]. The numbers never change, so other languages can use them.
 ///

@@ -1,6 +1,7 @@
 //! Errors of the client library. Each is one line that says what to do.
 
 pub(super) mod kind;
+mod new;
 pub(super) mod texts;
 pub(super) mod warn;
 
@@ -16,8 +17,8 @@ use crate::base::ids::Incarnation;
 use crate::base::shell::reset_command;
 use crate::base::text::shown;
 use crate::base::units::{counted, utc_text};
-use crate::client::subscriber::position::Position;
 use crate::entry::EntryError;
+use crate::subscriber::position::Position;
 
 /// Why a client's call failed.
 ///

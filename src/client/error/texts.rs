@@ -7,12 +7,14 @@ use crate::base::text::shown;
 use crate::base::units::counted;
 use crate::entry::{Span, explain_loss};
 
-pub(crate) fn describe_reused_id(id: &[u8], offset: Option<u64>) -> String {
+#[doc(hidden)]
+pub fn describe_reused_id(id: &[u8], offset: Option<u64>) -> String {
     let place = offset.map_or_else(String::new, |offset| format!(", at offset {offset}"));
     format!("id '{}' belongs to another event{place}", shown(id))
 }
 
-pub(crate) fn describe_reused_sequences(first: u64, last: u64, obstacle: Option<&str>) -> String {
+#[doc(hidden)]
+pub fn describe_reused_sequences(first: u64, last: u64, obstacle: Option<&str>) -> String {
     let sequences =
         if first == last { format!("sequence {first}") } else { format!("the sequences {first} to {last}") };
     match obstacle {

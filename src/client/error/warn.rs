@@ -7,8 +7,8 @@ use std::fmt::Display;
 use std::io::Write;
 use std::sync::Mutex;
 
-use crate::client::system::process::lock_unless_forked;
 use crate::entry::explain_foreign_wildcard;
+use crate::system::process::lock_unless_forked;
 
 /// A process gives at most this many warnings of one kind: the filters and topics of `tercet web` come from its users.
 const WARNINGS_OF_KIND_MAX: usize = 32;
@@ -30,7 +30,8 @@ pub(in super::super) fn log_warnings(warnings: &[String]) {
 }
 
 /// The warning about a filter in the syntax of another system, once. It is valid, but probably matches nothing.
-pub(crate) fn take_filter_warning(filter: &str) -> Option<String> {
+#[doc(hidden)]
+pub fn take_filter_warning(filter: &str) -> Option<String> {
     FILTER_WARNINGS.take_once(explain_foreign_wildcard(filter)?)
 }
 

@@ -4,19 +4,20 @@
 //! The gateway asks often, so the connections stay open, and each count continues at an offset. Earlier counts can be wrong after a
 //! reconnect, so [`TopicCounter::has_reconnected`] reports that.
 
+use crate::admin::write_times::judge_offset;
 use crate::base::ids::{ClusterId, Offset};
-use crate::client::admin::write_times::judge_offset;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::links::{LinkRef, Links};
-use crate::client::requests::single::Requester;
-use crate::client::subscriber::StartAt;
+use crate::cluster::Cluster;
 use crate::entry::{ArchiveRules, ArchivedTopic, Span};
+use crate::error::Error;
+use crate::links::{LinkRef, Links};
 use crate::protocol::client::{ClientMessage, Purpose};
+use crate::requests::single::Requester;
+use crate::subscriber::StartAt;
 
 /// The topics of a part of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct CountedPart {
+#[doc(hidden)]
+pub struct CountedPart {
     /// Later than requested if the node knows nothing of deleted events.
     pub first_offset: u64,
     pub next_offset: u64,
@@ -24,7 +25,8 @@ pub(crate) struct CountedPart {
     pub last_offsets: Vec<(String, u64)>,
 }
 
-pub(crate) struct TopicCounter {
+#[doc(hidden)]
+pub struct TopicCounter {
     /// Asks the leader for the end of the log, times, permissions and the archive.
     control: Requester,
     /// Counts the log's topics, which needs a subscriber's connection.

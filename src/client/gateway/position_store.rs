@@ -7,20 +7,20 @@
 
 use std::time::Duration;
 
+use crate::admin::consumers::{ConsumerPage, ConsumerStatus};
+use crate::admin::members::Producer;
 use crate::base::ids::Offset;
-use crate::client::admin::consumers::{ConsumerPage, ConsumerStatus};
-use crate::client::admin::members::Producer;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::links::{LinkRef, Links};
-use crate::client::requests::queue::{Answer, Queue, Requests};
-use crate::client::requests::single::{Requester, Verdict, judge_consumer_error};
+use crate::cluster::Cluster;
 use crate::entry::Passing;
+use crate::error::Error;
+use crate::links::{LinkRef, Links};
 use crate::protocol::archive::TopicPermissions;
 use crate::protocol::client::{
     Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, Purpose, RequestErrorCode,
     ServerMessage, Suspects,
 };
+use crate::requests::queue::{Answer, Queue, Requests};
+use crate::requests::single::{Requester, Verdict, judge_consumer_error};
 
 const INBOX_BYTES: usize = 32 << 10;
 /// The maximum number of changes in flight.
@@ -28,7 +28,8 @@ const WINDOW: usize = 128;
 
 /// A consumer that this program has opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct OpenedConsumer(ConsumerOpened);
+#[doc(hidden)]
+pub struct OpenedConsumer(ConsumerOpened);
 
 impl OpenedConsumer {
     /// Zero: none is stored.
@@ -43,7 +44,8 @@ impl OpenedConsumer {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum PositionChange {
+#[doc(hidden)]
+pub enum PositionChange {
     /// Creates the consumer if necessary, and fences other programs.
     Open { name: String, filter: String },
     /// Stores a position that is not lower.
@@ -52,7 +54,8 @@ pub(crate) enum PositionChange {
     Reset { name: String, to: u64 },
 }
 
-pub(crate) struct PositionStore {
+#[doc(hidden)]
+pub struct PositionStore {
     control: Requester,
     queue: Queue<Changes>,
 }

@@ -8,7 +8,7 @@
 
 use super::link::Link;
 use super::{Handler, LinkRef, Links};
-use crate::client::error::Error;
+use crate::error::Error;
 
 /// For this long, direct reads replace whole turns. Other connections, deadlines and wakers are late by at most this time.
 pub(in super::super) const DIRECT_READS_NS: u64 = 100_000;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::link::Link;
 use super::{Links, REFUSED};
-use crate::client::error::Error;
+use crate::error::Error;
 
 impl Links {
     pub(in super::super) fn describe(&self) -> String {

@@ -13,9 +13,9 @@ use super::{Credit, GROUP, Handler, LinkRef, Links, REFUSED};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::ClusterId;
 use crate::base::limits::PREVIOUS_RELEASE;
-use crate::client::cluster::explain_other_id;
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
+use crate::cluster::explain_other_id;
+use crate::error::Error;
+use crate::error::warn::warn;
 use crate::protocol::client::{
     ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, Leader, Purpose,
 };

@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use crate::base::address::Address;
 use crate::base::ids::NodeId;
 use crate::base::limits::FRAME_BYTES_MAX;
-use crate::client::cluster::addresses::Starts;
-use crate::client::error::Error;
-use crate::client::system::Stream;
+use crate::cluster::addresses::Starts;
+use crate::error::Error;
 use crate::net::{ADDRESS_CHECK_NS, InBuffer, OutQueue, ReadUntil, Resolver};
 use crate::protocol::frame::Protocol;
+use crate::system::Stream;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {

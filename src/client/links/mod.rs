@@ -47,9 +47,9 @@ use crate::base::ids::{ClusterId, GroupId, NodeId};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::Token;
 use crate::base::prng::Prng;
-use crate::client::cluster::addresses::{KnownAddresses, Starts};
-use crate::client::cluster::check::{CHECK_INTERVAL, Check};
-use crate::client::links::leadership::Leadership;
+use crate::cluster::addresses::{KnownAddresses, Starts};
+use crate::cluster::check::{CHECK_INTERVAL, Check};
+use crate::links::leadership::Leadership;
 use crate::net::{InBuffer, LookUp, Resolver};
 use crate::protocol::client::{ClientHelloAccept, ClientMessage, Purpose, ServerMessage};
 

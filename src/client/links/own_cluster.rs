@@ -14,8 +14,8 @@
 
 use super::{LinkRef, Links};
 use crate::base::ids::{ClusterId, NodeId};
-use crate::client::cluster::addresses::{ListedStarts, Starts};
-use crate::client::error::warn::warn;
+use crate::cluster::addresses::{ListedStarts, Starts};
+use crate::error::warn::warn;
 use crate::protocol::client::{ClientHelloAccept, ClientMessage, MemberAddress, MemberStart};
 
 /// After the reboot of a machine, one of the two connections is dead. That shows within this many attempts.

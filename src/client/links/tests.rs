@@ -7,9 +7,9 @@ use super::link::{Stage, Watch};
 use super::{Flow, Handler, LinkRef, Links, PAUSE_FIRST_NS, PAUSE_MAX_NS};
 use crate::base::ids::{ClusterId, NodeId, Term};
 use crate::base::net::{Readiness, Token};
-use crate::client::system::Wakeup;
-use crate::client::{Cluster, Error};
 use crate::protocol::client::{Leader, Purpose, ServerMessage};
+use crate::system::Wakeup;
+use crate::{Cluster, Error};
 
 struct Ignore;
 

@@ -9,7 +9,7 @@ use std::io;
 
 use super::Links;
 use crate::base::tls::TlsError;
-use crate::client::error::Error;
+use crate::error::Error;
 
 impl Links {
     /// Closes a connection that broke. Returns an error if TLS fails with all servers.

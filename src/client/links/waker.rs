@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::Links;
-use crate::client::error::Error;
-use crate::client::system::Wakeup;
-use crate::client::system::process::Process;
+use crate::error::Error;
+use crate::system::Wakeup;
+use crate::system::process::Process;
 
 /// Interrupts a [`Publisher`](crate::Publisher) or [`Subscriber`](crate::Subscriber) that waits, from any thread. Cheap to
 /// clone.

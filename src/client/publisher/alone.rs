@@ -8,10 +8,10 @@ use super::core::Mode;
 use super::engine::Engine;
 use super::event::{Committed, Event};
 use crate::base::ids::{Offset, Sequence};
-use crate::client::due_time::Timing;
-use crate::client::error::Error;
-use crate::client::table::transaction::with_sum;
+use crate::due_time::Timing;
+use crate::error::Error;
 use crate::protocol::client::Condition;
+use crate::table::transaction::with_sum;
 
 impl Publisher {
     /// Publishes one event, and returns its offset. `None`: its condition doesn't hold.
@@ -51,7 +51,8 @@ impl Publisher {
     }
 
     /// Stores the event together with a row, if the row's key has this version. False: nothing is stored.
-    pub(crate) fn publish_with_row(
+    #[doc(hidden)]
+    pub fn publish_with_row(
         &self,
         event: Event<'_>,
         row: crate::entry::RowChange<'_>,

@@ -11,12 +11,12 @@
 use super::core::{Core, Identity};
 use super::event::Refusal;
 use crate::base::ids::Sequence;
-use crate::client::error::Error;
-use crate::client::links::{LinkRef, Links, SentRequest};
-use crate::client::requests::queue::Answer;
+use crate::error::Error;
+use crate::links::{LinkRef, Links, SentRequest};
 use crate::protocol::client::{
     ProducerOpened, PublishAck, PublishError, PublishErrorCode, Replies, RequestErrorCode,
 };
+use crate::requests::queue::Answer;
 
 impl Core {
     pub(super) fn on_opened(

@@ -25,12 +25,11 @@ use std::time::Duration;
 use super::engine::Engine;
 use super::worker::{LINGER, LastWork, Left, State, Worker};
 use crate::base::threads::spawn_without_signals;
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
-use crate::client::links::Waker;
-use crate::client::system::ns;
-use crate::client::system::process::Process;
-use crate::client::system::wait_for_any;
+use crate::error::Error;
+use crate::error::warn::warn;
+use crate::links::Waker;
+use crate::system::process::Process;
+use crate::system::{ns, wait_for_any};
 
 /// The longest pause while calls do the work.
 const PAUSE_MAX: Duration = Duration::from_millis(4);

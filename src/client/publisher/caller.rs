@@ -12,11 +12,11 @@ use super::engine::Engine;
 use super::event::{Ack, Event, Reply};
 use super::{Publisher, SharedPublisher};
 use crate::base::ids::Sequence;
-use crate::client::due_time::Timing;
-use crate::client::error::Error;
-use crate::client::links::Waker;
-use crate::client::service::check_service_name;
-use crate::client::wait::{Client, sealed::Wait};
+use crate::due_time::Timing;
+use crate::error::Error;
+use crate::links::Waker;
+use crate::service::check_service_name;
+use crate::wait::{Client, sealed::Wait};
 
 /// Sends events to the service that runs in the nodes, and gets its replies after one commit.
 ///
@@ -77,9 +77,10 @@ impl Publisher {
     }
 }
 
-impl crate::client::cluster::Cluster {
+impl crate::cluster::Cluster {
     /// A caller with a random name. A bad name of the service opens no producer.
-    pub(crate) fn anonymous_caller(&self, service: &str) -> Result<Caller, Error> {
+    #[doc(hidden)]
+    pub fn anonymous_caller(&self, service: &str) -> Result<Caller, Error> {
         check_service_name(service)?;
         self.anonymous_publisher()?.into_caller(service)
     }
@@ -184,12 +185,14 @@ impl Caller {
     }
 
     /// Closes the caller without waiting, for programs that report by themselves what is left.
-    pub(crate) fn abandon(self) {
+    #[doc(hidden)]
+    pub fn abandon(self) {
         self.publisher.abandon();
     }
 
     /// Frees the buffers of answered calls, for a program with many callers.
-    pub(crate) fn free_memory(&self) {
+    #[doc(hidden)]
+    pub fn free_memory(&self) {
         self.publisher.free_memory();
     }
 

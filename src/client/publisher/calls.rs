@@ -13,9 +13,9 @@ use super::event::{Ack, Event, Refusal, Reply};
 use super::outbox::Outbox;
 use crate::base::ids::{Epoch, ProducerId, Sequence};
 use crate::base::limits::{ATTRIBUTES_COUNT_MAX, REPLY_BYTES_MAX};
-use crate::client::error::Error;
-use crate::client::links::{LinkRef, Links};
 use crate::entry::{EventParts, REPLY_ATTRIBUTE};
+use crate::error::Error;
+use crate::links::{LinkRef, Links};
 use crate::protocol::client::{ClientMessage, Publish, ReplyKind};
 
 /// The window before the size of the replies is known.

@@ -17,15 +17,15 @@ use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
 use super::repetition::Repetition;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::client::cluster::Cluster;
-use crate::client::cluster::notice::Notice;
-use crate::client::due_time::{DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
-use crate::client::error::Error;
-use crate::client::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
-use crate::client::requests::queue::{Answer, Requests};
-use crate::client::system::System;
+use crate::cluster::Cluster;
+use crate::cluster::notice::Notice;
+use crate::due_time::{DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
 use crate::entry::{ID_ATTRIBUTE, REPLY_ATTRIBUTE, RowChange, SumMark, check_id, check_key};
+use crate::error::Error;
+use crate::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
 use crate::protocol::client::{ClientMessage, Condition, Conditions, Publish, PublishKind, ServerMessage};
+use crate::requests::queue::{Answer, Requests};
+use crate::system::System;
 
 /// A write takes no more frames after this many bytes. Those that the socket doesn't accept are copied.
 const WRITE_BYTES: usize = 256 << 10;

@@ -13,14 +13,14 @@ use super::waiters::Waiters;
 use super::worker::{LINGER, LastWork, State, Worker};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Sequence;
-use crate::client::cluster::Cluster;
-use crate::client::cluster::notice::Notice;
-use crate::client::due_time::Timing;
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
-use crate::client::links::Links;
-use crate::client::requests::queue::{Queue, SHORT_WAIT, TURN_MAX};
+use crate::cluster::Cluster;
+use crate::cluster::notice::Notice;
+use crate::due_time::Timing;
+use crate::error::Error;
+use crate::error::warn::warn;
+use crate::links::Links;
 use crate::protocol::client::Purpose;
+use crate::requests::queue::{Queue, SHORT_WAIT, TURN_MAX};
 
 /// Runs of acknowledgements that can wait for [`Publisher::poll`](super::Publisher::poll).
 const ACKS_HELD_MAX: usize = if cfg!(test) { 100 } else { 1 << 18 };

@@ -5,9 +5,9 @@
 use std::time::SystemTime;
 
 use crate::base::ids::{Offset, Sequence};
-use crate::client::error::Error;
-use crate::client::system::unix_ns;
 use crate::entry::EventParts;
+use crate::error::Error;
+use crate::system::unix_ns;
 
 /// An event to publish.
 ///

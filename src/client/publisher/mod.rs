@@ -312,27 +312,29 @@ impl Publisher {
     }
 
     /// Closes the publisher without waiting, for callers that report by themselves what is left.
-    pub(crate) fn abandon(self) {
+    #[doc(hidden)]
+    pub fn abandon(self) {
         if let Ok(mut engine) = self.handle.lock() {
             engine.close();
         }
     }
 
     /// The index of the entry that has created the producer. Earlier events with its name are those of a deleted producer.
-    pub(crate) fn creation_index(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn creation_index(&self) -> u64 {
         // The index serves as the id. A publisher without an identity gets no acknowledgements, so it has no duplicates to compare.
         self.identity().ok().flatten().map_or(0, |(producer_id, _)| producer_id.0)
     }
 
     /// The id of the producer, and the epoch of this publisher. `None` while it opens the producer again.
-    pub(crate) fn identity(
-        &self,
-    ) -> Result<Option<(crate::base::ids::ProducerId, crate::base::ids::Epoch)>, Error> {
+    #[doc(hidden)]
+    pub fn identity(&self) -> Result<Option<(crate::base::ids::ProducerId, crate::base::ids::Epoch)>, Error> {
         Ok(self.handle.lock()?.queue.requests.identity.map(|identity| (identity.producer_id, identity.epoch)))
     }
 
     /// Frees the buffers of acknowledged events, for a program with many publishers.
-    pub(crate) fn free_memory(&self) {
+    #[doc(hidden)]
+    pub fn free_memory(&self) {
         if let Ok(mut engine) = self.handle.lock() {
             engine.queue.requests.outbox.spare = Vec::new();
         }
@@ -340,7 +342,8 @@ impl Publisher {
 
     /// Whether a node's refusal has ended this publisher before anything was written. True only if all events have the same
     /// topic: a node decides the same for each of them until the connection closes.
-    pub(crate) fn has_written_nothing(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_written_nothing(&self) -> bool {
         let Ok(engine) = self.handle.lock() else { return false };
         engine.queue.requests.may_reopen && matches!(engine.queue.fatal(), Some(Error::Refused { .. }))
     }
@@ -475,7 +478,8 @@ impl Cluster {
         format!("{owner}anonymous-{high:016x}{low:016x}")
     }
 
-    pub(crate) fn publisher_for_tables(&self) -> Result<Publisher, Error> {
+    #[doc(hidden)]
+    pub fn publisher_for_tables(&self) -> Result<Publisher, Error> {
         self.open_for_tables(&self.random_producer_name())
     }
 

@@ -19,8 +19,8 @@ use std::collections::VecDeque;
 use super::event::AckRange;
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::EVENT_BYTES_MAX;
-use crate::client::links::Credit;
 use crate::entry::{EntryError, EventParts, EventView, checked_events, encode_event};
+use crate::links::Credit;
 use crate::protocol::client::{self, AckKind};
 
 /// Default window: the default credit of a node.

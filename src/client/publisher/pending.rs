@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use crate::base::ids::Sequence;
 use crate::base::units::counted;
-use crate::client::exit::{self, Unacknowledged};
-use crate::client::system::ns;
+use crate::exit::{self, Unacknowledged};
+use crate::system::ns;
 
 /// The unacknowledged events of a publisher.
 pub(super) struct Pending(Arc<Counts>);

@@ -11,10 +11,10 @@ use super::event::Refusal;
 use super::outbox::{Acked, Outbox, append};
 use super::repetition::Repetition;
 use crate::base::ids::{Offset, Sequence};
-use crate::client::error::Error;
-use crate::client::system::ns;
 use crate::entry::ID_ATTRIBUTE;
+use crate::error::Error;
 use crate::protocol::client::AckKind;
+use crate::system::ns;
 
 /// A program that polls without waiting has probably ended its repetition if it has sent nothing for this long.
 pub(super) const QUIET: Duration = Duration::from_millis(100);

@@ -6,13 +6,14 @@
 
 use super::outbox::FRAME_BYTES;
 use super::{Event, Publisher};
-use crate::client::cluster::Cluster;
-use crate::client::due_time::Timing;
-use crate::client::error::Error;
+use crate::cluster::Cluster;
+use crate::due_time::Timing;
+use crate::error::Error;
 
 impl Cluster {
     /// Opens a producer that stays when its publisher closes. Like an anonymous one, it expires after `producers.window`.
-    pub(crate) fn expiring_publisher(&self, name: &str) -> Result<Publisher, Error> {
+    #[doc(hidden)]
+    pub fn expiring_publisher(&self, name: &str) -> Result<Publisher, Error> {
         // `true`: the cluster treats the producer as anonymous.
         let publisher = Publisher::open(self, name, true)?;
         publisher.handle.lock()?.queue.requests.outlives_publisher = true;
@@ -22,29 +23,34 @@ impl Cluster {
 
 impl Publisher {
     /// From now on, it sends and receives only during calls.
-    pub(crate) fn end_thread(&self) {
+    #[doc(hidden)]
+    pub fn end_thread(&self) {
         self.handle.leave_to_event_loop();
     }
 
     /// Like [`set_next_sequence`](Self::set_next_sequence), for a caller that compares repeated events itself.
-    pub(crate) fn resend_from(&mut self, sequence: u64) {
+    #[doc(hidden)]
+    pub fn resend_from(&mut self, sequence: u64) {
         self.continue_at(sequence, false);
     }
 
     /// From now on, `poll` compares repeated events with the log only if the caller pauses.
-    pub(crate) fn defer_comparison(&self) {
+    #[doc(hidden)]
+    pub fn defer_comparison(&self) {
         if let Ok(mut engine) = self.handle.lock() {
             engine.defers_comparison = true;
         }
     }
 
     /// The events that the cluster has not answered. Unlike `in_flight`, this leaves out those that wait for their comparison.
-    pub(crate) fn unanswered(&self) -> usize {
+    #[doc(hidden)]
+    pub fn unanswered(&self) -> usize {
         self.handle.lock().map_or(0, |engine| engine.outbox().len())
     }
 
     /// Whether the next event has a used sequence.
-    pub(crate) fn is_repeating(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_repeating(&self) -> bool {
         self.handle
             .lock()
             .is_ok_and(|engine| engine.outbox().next_sequence() < engine.queue.requests.first_new_sequence)
@@ -52,7 +58,8 @@ impl Publisher {
 
     /// Like [`send`](Self::send), for an event of a batch. Its events get consecutive offsets, unless they exceed the window, or the leader
     /// changes. The publisher gets no thread: call [`poll`](Self::poll) after the last one.
-    pub(crate) fn add(&mut self, event: Event<'_>, is_last: bool) -> Result<u64, Error> {
+    #[doc(hidden)]
+    pub fn add(&mut self, event: Event<'_>, is_last: bool) -> Result<u64, Error> {
         let mut engine = self.handle.lock()?;
         engine.queue.requests.outbox.is_within_batch = !is_last;
         let outbox = engine.outbox();

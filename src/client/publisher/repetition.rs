@@ -11,9 +11,9 @@ use super::outbox::{Acked, append};
 use super::stored::{Search, Wanted};
 use crate::base::ids::{Offset, ProducerId, Sequence};
 use crate::base::limits::FILTERS_MAX;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
+use crate::cluster::Cluster;
 use crate::entry::{EventView, ID_ATTRIBUTE, Signature, SumMark};
+use crate::error::Error;
 use crate::protocol::client::AckKind;
 
 /// Beyond this many events, neighbours share a block. An error then names a range of sequences instead of one.

@@ -16,10 +16,10 @@ use super::event::{Ack, Event};
 use super::waiters::Waiters;
 use super::worker::State;
 use crate::base::ids::Sequence;
-use crate::client::cluster::check::{CHECK_INTERVAL, Check};
-use crate::client::due_time::{Due, Timing};
-use crate::client::error::Error;
-use crate::client::system::spin_until;
+use crate::cluster::check::{CHECK_INTERVAL, Check};
+use crate::due_time::{Due, Timing};
+use crate::error::Error;
+use crate::system::spin_until;
 
 /// A [`Publisher`](super::Publisher) for several threads: clone it, or share a reference.
 ///

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use crate::base::ids::{Offset, ProducerId, Sequence};
 use crate::base::limits::FILTERS_MAX;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};
+use crate::cluster::Cluster;
 use crate::entry::Content;
+use crate::error::Error;
+use crate::subscriber::{StartAt, StoredEvent, Subscriber};
 
 /// How long the search waits for an event before it checks whether it has reached the end of the log.
 const WAIT: Duration = Duration::from_millis(20);

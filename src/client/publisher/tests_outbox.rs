@@ -6,8 +6,8 @@ use super::AckRange;
 use super::outbox::Outbox;
 use crate::base::ids::{Offset, ProducerId, Sequence};
 use crate::base::prng::Prng;
-use crate::client::links::Credit;
 use crate::entry::{EntryError, EventParts, parse_event};
+use crate::links::Credit;
 use crate::protocol::client::{self, AckKind};
 
 const CREDIT: Credit = Credit { events: 40, bytes: 20_000, event_bytes_max: usize::MAX };

@@ -10,7 +10,7 @@ use std::thread::{Thread, ThreadId};
 use super::core::Core;
 use super::event::AckRange;
 use crate::base::ids::Sequence;
-use crate::client::requests::queue::Queue;
+use crate::requests::queue::Queue;
 
 /// The threads that wait for acknowledgements. `None`: the publisher isn't shared, and its owner takes the acknowledgements.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::client::system::ns;
+use crate::system::ns;
 
 /// How long an event waits for others, or for the program's next call.
 pub(super) const LINGER: Duration = Duration::from_millis(1);

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use crate::client::admin::status::NodeStatus;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
+use crate::admin::status::NodeStatus;
+use crate::cluster::Cluster;
+use crate::error::Error;
 
 /// How long to look for a leader before the commit index of a node is used.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -88,7 +88,8 @@ pub struct Reading {
 }
 
 impl Reading {
-    pub(crate) const fn new(subscriber: Subscriber, warnings: Vec<String>) -> Self {
+    #[doc(hidden)]
+    pub const fn new(subscriber: Subscriber, warnings: Vec<String>) -> Self {
         Self { subscriber, warnings }
     }
 
@@ -101,7 +102,8 @@ impl Reading {
 }
 
 /// The warning for a start beyond the next event. The log may end there, or the node may be behind.
-pub(crate) fn explain_start_beyond_end(start: u64, last: u64) -> String {
+#[doc(hidden)]
+pub fn explain_start_beyond_end(start: u64, last: u64) -> String {
     format!(
         "the next event to print is {start}, but the last one known to be committed is {last}; `tercet status` shows what each \
          node knows"
@@ -171,7 +173,8 @@ impl Cluster {
     }
 
     /// Starts at the oldest event from which on none of this filter is missing. Unlike `earliest`, that can skip stored events.
-    pub(crate) fn subscribe_after_gaps(&self, filter: &str) -> Result<Subscriber, Error> {
+    #[doc(hidden)]
+    pub fn subscribe_after_gaps(&self, filter: &str) -> Result<Subscriber, Error> {
         let from = ReadFrom::Passing(StartAt::Earliest, Passing::NONE);
         Ok(self.open_read(&Read::new(&[filter], from))?.subscriber)
     }
@@ -199,7 +202,8 @@ impl Cluster {
     }
 
     /// Computes where a read ends. A consumer has no end, so a caller that wants an end checks the result itself.
-    pub(crate) fn resolve_read_end(&self, until: &Until, warnings: &mut Vec<String>) -> Result<End, Error> {
+    #[doc(hidden)]
+    pub fn resolve_read_end(&self, until: &Until, warnings: &mut Vec<String>) -> Result<End, Error> {
         let mut end = End::NEVER;
         match until.log_end {
             LogEnd::Follow => {}

@@ -9,19 +9,19 @@ use std::time::UNIX_EPOCH;
 
 use super::ReadFrom;
 use super::start::explain_losses;
+use crate::admin::archive::Reader;
 use crate::base::ids::Offset;
 use crate::base::shell::reset_command;
-use crate::client::admin::archive::Reader;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::error::warn::log_warnings;
-use crate::client::producer_name::check_consumer_name;
-use crate::client::requests::single::Requester;
-use crate::client::subscriber::StartAt;
-use crate::client::subscriber::filter::Filter;
+use crate::cluster::Cluster;
 use crate::entry::{PARTITIONS, Passing, Span, Stored, consumer_of};
+use crate::error::Error;
+use crate::error::warn::log_warnings;
+use crate::producer_name::check_consumer_name;
 use crate::protocol::archive::StoredAnswer;
 use crate::protocol::client::Opening;
+use crate::requests::single::Requester;
+use crate::subscriber::StartAt;
+use crate::subscriber::filter::Filter;
 
 /// Where a consumer continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -102,7 +102,8 @@ impl Cluster {
     }
 
     /// Like [`change_consumer`](Self::change_consumer), but collects the warnings.
-    pub(crate) fn change_consumer_with(
+    #[doc(hidden)]
+    pub fn change_consumer_with(
         &self,
         name: &str,
         reset: &Reset<'_>,

@@ -21,19 +21,20 @@ pub(super) fn explain_losses(lost: &[Span]) -> Option<String> {
 mod since {
     use std::time::SystemTime;
 
+    use crate::admin::archive::Reader;
     use crate::base::ids::Offset;
-    use crate::client::admin::archive::Reader;
-    use crate::client::cluster::Cluster;
-    use crate::client::error::Error;
-    use crate::client::requests::single::Requester;
-    use crate::client::subscriber::filter::Filter;
-    use crate::client::system::unix_ns;
+    use crate::cluster::Cluster;
     use crate::entry::Stored;
+    use crate::error::Error;
+    use crate::requests::single::Requester;
+    use crate::subscriber::filter::Filter;
+    use crate::system::unix_ns;
 
     impl Cluster {
         /// The stored events of these filters from a time on. Deleted events are no error here, because the caller only asks what is
         /// left.
-        pub(crate) fn find_stored_since(&self, filters: &[&str], time: SystemTime) -> Result<Stored, Error> {
+        #[doc(hidden)]
+        pub fn find_stored_since(&self, filters: &[&str], time: SystemTime) -> Result<Stored, Error> {
             let filter = Filter::parse(filters)?;
             let reader = Reader::Filter(filter.text());
             match self.find_first_since(reader, time, &mut Vec::new()) {

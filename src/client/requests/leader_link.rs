@@ -1,4 +1,4 @@
-//! The connection to the leader, for a [queue](crate::client::requests::queue).
+//! The connection to the leader, for a [queue](crate::requests::queue).
 //!
 //! All requests go over one connection, to the newest known leader. If that connection is lost or another leader is
 //! elected, the connection is closed, and all unanswered requests must be sent again, in order. A closed connection isn't read any
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{NodeId, Term};
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::links::{LinkRef, Links};
-use crate::client::system::ns;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::links::{LinkRef, Links};
+use crate::system::ns;
 
 /// How often the limit for a silent leader doubles.
 const DOUBLINGS_MAX: u32 = 3;

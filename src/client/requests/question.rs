@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use crate::client::error::Error;
-use crate::client::links::{Handler, Links};
+use crate::error::Error;
+use crate::links::{Handler, Links};
 
 /// A request, with its rule for choosing the node. As a [`Handler`], it takes the answers.
 pub(in super::super) trait Question: Handler + Sized {

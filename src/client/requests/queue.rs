@@ -12,12 +12,12 @@
 use std::time::Duration;
 
 use crate::base::clock::NS_PER_MS;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::links::{Flow, Handler, LinkRef, Links};
-use crate::client::requests::leader_link::LeaderLink;
-use crate::client::system::ns;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::links::{Flow, Handler, LinkRef, Links};
 use crate::protocol::client::{ClientHelloAccept, Leader, ServerMessage};
+use crate::requests::leader_link::LeaderLink;
+use crate::system::ns;
 
 /// A wait checks this often what it waits for.
 pub(in super::super) const TURN_MAX: Duration = Duration::from_secs(1);

@@ -11,16 +11,16 @@ use std::time::Duration;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, NodeId};
 use crate::base::text::shown;
-use crate::client::cluster::Cluster;
-use crate::client::cluster::notice::Notice;
-use crate::client::error::Error;
-use crate::client::links::{Flow, Handler, LinkRef, Links, SentRequest};
-use crate::client::requests::question::Question;
+use crate::cluster::Cluster;
+use crate::cluster::notice::Notice;
+use crate::error::Error;
+use crate::links::{Flow, Handler, LinkRef, Links, SentRequest};
 use crate::protocol::archive::ArchiveQuestion;
 use crate::protocol::client::{
     ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer, Purpose,
     RequestErrorCode, ServerMessage, TransferOutcome,
 };
+use crate::requests::question::Question;
 
 const INBOX_BYTES: usize = 32 << 10;
 /// The pause before a request is repeated.

@@ -5,8 +5,8 @@
 use std::time::{Duration, SystemTime};
 
 use super::Subscriber;
-use crate::client::end::End;
-use crate::client::error::Error;
+use crate::end::End;
+use crate::error::Error;
 
 /// Without a leader, a subscriber continues to read after this long.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,11 +30,13 @@ impl Subscriber {
     }
 
     /// Removes its end, and returns that.
-    pub(crate) const fn take_end(&mut self) -> End {
+    #[doc(hidden)]
+    pub const fn take_end(&mut self) -> End {
         std::mem::replace(&mut self.end, End::NEVER)
     }
 
-    pub(crate) const fn end_mut(&mut self) -> &mut End {
+    #[doc(hidden)]
+    pub const fn end_mut(&mut self) -> &mut End {
         &mut self.end
     }
 

@@ -5,8 +5,8 @@
 
 use super::filter::Filter;
 use crate::base::ids::{LogIndex, Offset, ProducerId};
-use crate::client::error::warn::warn;
 use crate::entry::{EventView, Replay, Retry, consumer_of, next_checked, partition_of};
+use crate::error::warn::warn;
 
 /// The place of an event in the log, and the producers of its entry.
 #[derive(Clone, Copy)]

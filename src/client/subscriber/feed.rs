@@ -17,17 +17,17 @@ use std::net::SocketAddr;
 use super::excluded::{Excluded, Origin, is_withheld};
 use super::passed::Passed;
 use crate::base::ids::{EntryId, LogIndex, Offset};
-use crate::client::error::Error;
-use crate::client::links::{Flow, Handler, LinkRef, Links};
-use crate::client::subscriber::filter::Filter;
 use crate::entry::{
     AttributeFilter, AttributesView, EntryKind, EntryView, EventView, Passing, RETRY_SUFFIX, Stored,
     next_checked, raw_events,
 };
+use crate::error::Error;
+use crate::links::{Flow, Handler, LinkRef, Links};
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
     SubscribeMode, SubscriptionError, SubscriptionErrorCode,
 };
+use crate::subscriber::filter::Filter;
 
 /// Entry bytes that the node can send before the caller takes them.
 const CREDIT_BYTES: u32 = 4 << 20;
@@ -77,10 +77,36 @@ pub struct StoredEvent<'a> {
     pub priority: u8,
     /// Its body.
     pub body: &'a [u8],
-    pub(crate) attributes: AttributesView<'a>,
+    #[doc(hidden)]
+    pub attributes: AttributesView<'a>,
 }
 
 impl<'a> StoredEvent<'a> {
+    #[doc(hidden)]
+    #[inline]
+    pub const fn from_view(
+        event: &EventView<'a>,
+        producer: &'a str,
+        offset: u64,
+        index: u64,
+        written_unix_ns: u64,
+    ) -> Self {
+        let EventView { topic, timestamp_unix_ns, priority, body, attributes, .. } = *event;
+        let sequence = event.sequence.0;
+        Self {
+            offset,
+            index,
+            topic,
+            producer,
+            sequence,
+            timestamp_unix_ns,
+            written_unix_ns,
+            priority,
+            body,
+            attributes,
+        }
+    }
+
     /// Names and values, in the producer's order.
     pub fn attributes(&self) -> impl Iterator<Item = (&'a str, &'a [u8])> + use<'a> {
         self.attributes.iter()
@@ -113,18 +139,8 @@ impl Current {
     }
 
     fn stored<'a>(&'a self, event: EventView<'a>, offset: Offset) -> StoredEvent<'a> {
-        StoredEvent {
-            offset: offset.0,
-            index: self.entry.index.0,
-            topic: event.topic,
-            producer: self.origin().producer(&event),
-            sequence: event.sequence.0,
-            timestamp_unix_ns: event.timestamp_unix_ns,
-            written_unix_ns: self.written_unix_ns,
-            priority: event.priority,
-            body: event.body,
-            attributes: event.attributes,
-        }
+        let producer = self.origin().producer(&event);
+        StoredEvent::from_view(&event, producer, offset.0, self.entry.index.0, self.written_unix_ns)
     }
 }
 

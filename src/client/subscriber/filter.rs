@@ -6,11 +6,11 @@
 
 use crate::base::limits::FILTERS_MAX;
 use crate::base::text::shown;
-use crate::client::error::Error;
-use crate::client::error::warn::{FILTER_WARNINGS, take_filter_warning, warn};
 use crate::entry::{
     AttributeFilter, RawEvent, check_wanted, is_internal_topic, matches_prefix, validate_topic,
 };
+use crate::error::Error;
+use crate::error::warn::{FILTER_WARNINGS, take_filter_warning, warn};
 
 /// One or more topics, or prefixes that end in `*`. An empty one selects everything.
 #[derive(Clone, Debug)]

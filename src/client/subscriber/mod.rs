@@ -35,12 +35,12 @@ use super::system::ns;
 use super::wait::{Client, sealed::Wait};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{COUNTER_MAX, Offset, ProducerId};
-use crate::client::cluster::notice::Notice;
-use crate::client::consumer::standby::OutputWatch;
-use crate::client::subscriber::filter::Filter;
-use crate::client::subscriber::position::Position;
+use crate::cluster::notice::Notice;
+use crate::consumer::standby::OutputWatch;
 use crate::entry::{AttributeFilter, Passing, Replay, Stored};
 use crate::protocol::client::{Purpose, SubscribeFrom};
+use crate::subscriber::filter::Filter;
+use crate::subscriber::position::Position;
 
 /// Space for a few frames of entries.
 const INBOX_BYTES: usize = 512 << 10;
@@ -188,7 +188,8 @@ impl Subscriber {
     }
 
     /// What the node has said of the stored events. `None`: it didn't start at the earliest event.
-    pub(crate) const fn stored(&self) -> Option<&Stored> {
+    #[doc(hidden)]
+    pub const fn stored(&self) -> Option<&Stored> {
         self.feed.stored.as_ref()
     }
 
@@ -266,10 +267,8 @@ impl Subscriber {
     }
 
     /// Shows `take` the next event, without waiting, and returns its answer. If that is false, the event comes again.
-    pub(crate) fn offer(
-        &mut self,
-        take: impl FnOnce(StoredEvent<'_>) -> bool,
-    ) -> Result<Option<bool>, Error> {
+    #[doc(hidden)]
+    pub fn offer(&mut self, take: impl FnOnce(StoredEvent<'_>) -> bool) -> Result<Option<bool>, Error> {
         let has_event = self.has_event_before_end()? || self.wait_for_event(Duration::ZERO)?;
         Ok(if has_event { self.feed.offer_event(take) } else { None })
     }

@@ -1,31 +1,13 @@
-//! `FromStr` for the public types that users give as text, such as positions, starts and ids.
+//! `FromStr` for positions and starts.
 
 use std::str::FromStr;
 
-use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation};
+use crate::base::ids::{COUNTER_MAX, ClusterId};
 use crate::base::text::shown;
-use crate::client::error::Error;
-use crate::client::subscriber::StartAt;
-use crate::client::subscriber::position::Position;
-use crate::entry::Durability;
-use crate::protocol::client::NodeRole;
-
-fn parse_id(text: &str, what: &str) -> Result<u128, Error> {
-    let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let parsed = u128::from_str_radix(text, 16).ok().filter(|_| is_hex);
-    parsed.ok_or_else(|| {
-        Error::BadName(format!("bad {what} '{}': use up to 32 hexadecimal digits", shown(text)))
-    })
-}
-
-/// The value with this name.
-fn choose<T: Copy>(text: &str, what: &str, choices: &[T], name: fn(T) -> &'static str) -> Result<T, Error> {
-    let found = choices.iter().copied().find(|choice| name(*choice) == text);
-    found.ok_or_else(|| {
-        let names: Vec<&str> = choices.iter().map(|choice| name(*choice)).collect();
-        Error::BadName(format!("bad {what} '{}': use one of {}", shown(text), names.join(", ")))
-    })
-}
+use crate::error::Error;
+use crate::protocol::parse::ParseError;
+use crate::subscriber::StartAt;
+use crate::subscriber::position::Position;
 
 impl FromStr for Position {
     type Err = Error;
@@ -61,34 +43,8 @@ impl FromStr for StartAt {
     }
 }
 
-impl FromStr for ClusterId {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        parse_id(text, "cluster id").map(Self)
-    }
-}
-
-impl FromStr for Incarnation {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        parse_id(text, "incarnation").map(Self)
-    }
-}
-
-impl FromStr for Durability {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        choose(text, "durability", &[Self::Disk, Self::Memory], Self::as_str)
-    }
-}
-
-impl FromStr for NodeRole {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        choose(text, "role", &[Self::Follower, Self::Candidate, Self::Leader, Self::Learner], Self::as_str)
+impl From<ParseError> for Error {
+    fn from(error: ParseError) -> Self {
+        Self::BadName(error.to_string())
     }
 }

@@ -8,7 +8,7 @@
 //! file only remembers and compares; its callers fetch the terms, and end the reader.
 
 use crate::base::ids::{EntryId, LogIndex, Offset};
-use crate::client::error::Error;
+use crate::error::Error;
 
 /// The default has passed nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

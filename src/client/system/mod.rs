@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) use self::os::Os;
-pub(crate) use self::os::boot_ns;
+pub use self::os::boot_ns;
 pub(super) use self::spin::{spin_until, wait_for_any};
 use crate::base::clock::Clock;
 use crate::base::net::{NetStream, Readiness, Token};
@@ -95,7 +95,8 @@ pub trait Poll: Send + Sync {
 
 /// Measures the time since its start.
 #[derive(Clone, Debug)]
-pub(crate) struct Stopwatch {
+#[doc(hidden)]
+pub struct Stopwatch {
     system: Arc<dyn System>,
     started_ns: u64,
 }

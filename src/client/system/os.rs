@@ -30,7 +30,8 @@ const OTHER_SLOT: u32 = 3;
 pub(in super::super) struct Os(pub Instant);
 
 /// All processes of a machine have the same boot time.
-pub(crate) fn boot_ns() -> u64 {
+#[doc(hidden)]
+pub fn boot_ns() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     ns(now.try_into().unwrap_or_default())
 }

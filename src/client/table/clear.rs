@@ -4,9 +4,9 @@
 
 use super::{RowPage, Table};
 use crate::base::checksum::hash64;
-use crate::client::error::Error;
-use crate::client::publisher::Publisher;
 use crate::entry::RowChange;
+use crate::error::Error;
+use crate::publisher::Publisher;
 
 impl Table {
     /// Deletes the rows whose keys begin with `prefix`, and returns their number. It also works while the tables are full.
@@ -33,7 +33,8 @@ impl Table {
     }
 
     /// `on_progress` gets the number of rows that are deleted so far.
-    pub(crate) fn delete_rows(&self, prefix: &[u8], on_progress: impl FnMut(u64)) -> Result<u64, Error> {
+    #[doc(hidden)]
+    pub fn delete_rows(&self, prefix: &[u8], on_progress: impl FnMut(u64)) -> Result<u64, Error> {
         // An earlier write without a result must not arrive after the deletes, so it is fenced first.
         self.pool.settle(&self.name)?;
         // A repeated call has the same producer. So it fences the deletes of a failed one, which could remove later rows.

@@ -14,13 +14,13 @@ use super::{Table, check_key};
 use crate::base::ids::Offset;
 use crate::base::text::shown;
 use crate::base::threads::spawn_without_signals;
-use crate::client::cluster::check::CHECK_INTERVAL;
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
-use crate::client::subscriber::StartAt;
-use crate::client::system::process::Process;
-use crate::client::system::{Stopwatch, System, ns};
+use crate::cluster::check::CHECK_INTERVAL;
 use crate::entry::KEY_ATTRIBUTE;
+use crate::error::Error;
+use crate::error::warn::warn;
+use crate::subscriber::StartAt;
+use crate::system::process::Process;
+use crate::system::{Stopwatch, System, ns};
 
 const EXPIRY_MIN: Duration = Duration::from_millis(100);
 /// An election can delay one put. This many slow ones show that the expiry is too short.
@@ -418,7 +418,8 @@ impl Lock {
     }
 
     /// Waits until the boot time at which the lock ends differs from `known_ns`, and returns it. `None`: it is lost or released.
-    pub(crate) fn wait_for_renewal(&self, known_ns: Option<u64>) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn wait_for_renewal(&self, known_ns: Option<u64>) -> Option<u64> {
         let find = |state: &State| (!self.lease.remaining(state).is_zero()).then_some(state.until_ns);
         self.lease.wait(Duration::MAX, |state| find(state).is_none_or(|until_ns| Some(until_ns) != known_ns));
         find(&self.lease.lock())

@@ -38,8 +38,8 @@ use super::publisher::{Event, Publisher, SharedPublisher};
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX};
 use crate::base::text::shown;
-use crate::client::error::warn::warn;
 use crate::entry::{CORRECTION_ATTRIBUTE, KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, Trace, validate_topic};
+use crate::error::warn::warn;
 use crate::protocol::client::{ReadKind, TableRead};
 
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,11 +57,13 @@ pub struct Row {
     /// When the cluster deletes it. In a change that a reader of the log gets, a delay counts from that event.
     pub expiry: Option<DueTime>,
     /// In a table of timers: the encoded delayed event, without its body. Otherwise it is empty.
-    pub(crate) delayed: Vec<u8>,
+    #[doc(hidden)]
+    pub delayed: Vec<u8>,
 }
 
 /// The rows of one answer, ordered by key.
-pub(crate) struct RowPage {
+#[doc(hidden)]
+pub struct RowPage {
     pub rows: Vec<Row>,
     /// The last event that the rows include.
     pub offset: u64,
@@ -112,7 +114,8 @@ pub struct Table {
     trace: Option<Trace>,
 }
 
-pub(crate) fn check_table_name(name: &str) -> Result<(), Error> {
+#[doc(hidden)]
+pub fn check_table_name(name: &str) -> Result<(), Error> {
     validate_topic(name).map_err(|_| {
         let name = shown(name);
         Error::BadName(format!(
@@ -157,7 +160,8 @@ impl Cluster {
         tables.into_iter().map(|table| table.name).find(|name| is_read(name))
     }
 
-    pub(crate) fn find_read_table(&self, filters: &[&str]) -> Option<String> {
+    #[doc(hidden)]
+    pub fn find_read_table(&self, filters: &[&str]) -> Option<String> {
         let filter = super::subscriber::filter::Filter::parse(filters).ok()?;
         self.find_table(|name| filter.matches(name))
     }
@@ -173,7 +177,8 @@ impl Cluster {
     }
 
     /// All consumers that have a state.
-    pub(crate) fn list_state_owners(&self) -> Result<Vec<crate::protocol::client::Owner>, Error> {
+    #[doc(hidden)]
+    pub fn list_state_owners(&self) -> Result<Vec<crate::protocol::client::Owner>, Error> {
         Ok(RowReader::new(self)?.list_owners()?.items)
     }
 
@@ -222,7 +227,8 @@ impl Table {
         })
     }
 
-    pub(crate) fn set_trace(&mut self, trace: Option<Trace>) {
+    #[doc(hidden)]
+    pub fn set_trace(&mut self, trace: Option<Trace>) {
         self.trace = trace;
     }
 
@@ -371,7 +377,8 @@ impl Table {
     }
 
     /// About 1 MiB of the rows after the key `after`. The caller checks that `after` has at most the length of a key.
-    pub(crate) fn read_page(&self, prefix: &[u8], after: &[u8]) -> Result<RowPage, Error> {
+    #[doc(hidden)]
+    pub fn read_page(&self, prefix: &[u8], after: &[u8]) -> Result<RowPage, Error> {
         let read = TableRead { after, ..self.first_page(prefix)? };
         let page = self.pool.read(|reader| reader.read(read, None))?;
         Ok(RowPage { rows: page.rows, offset: page.first_applied.0, has_more: page.has_more })

@@ -10,15 +10,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::read::RowReader;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::publisher::Publisher;
-use crate::client::system::process::{Process, lock_unless_forked};
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::publisher::Publisher;
+use crate::system::process::{Process, lock_unless_forked};
 
 /// The maximum number of idle readers, and of idle publishers. Each has a connection to every node.
 const IDLE_MAX: usize = 64;
 /// The lower limit while no call runs. Nothing would close idle clients later, and a node accepts only a limited number of connections.
 const RESTING_MAX: usize = 4;
+#[doc(hidden)]
 pub const REPLACED: &str = "the cluster was restored or replaced while this program ran, so the offsets of rows that it has read can \
                         belong to other rows; restart the program";
 

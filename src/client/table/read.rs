@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use super::{Row, check_key};
 use crate::base::ids::Offset;
-use crate::client::cluster::Cluster;
-use crate::client::due_time::DueTime;
-use crate::client::error::Error;
-use crate::client::requests::single::{Requester, Verdict};
+use crate::cluster::Cluster;
+use crate::due_time::DueTime;
+use crate::error::Error;
 use crate::protocol::client::{
     ClientMessage, DuePlace, ListPage, Page, QueryOutcome, ReadKind, RequestErrorCode, RowDue, RowRef,
     ServerMessage, TableRead, TableSize,
 };
+use crate::requests::single::{Requester, Verdict};
 
 pub(super) struct RowReader {
     pub requester: Requester,

@@ -14,10 +14,10 @@ use super::read::RowReader;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::ROW_OVERHEAD_BYTES;
 use crate::base::text::shown;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::subscriber::StoredEvent;
+use crate::cluster::Cluster;
 use crate::entry::{KEY_ATTRIBUTE, PARTITIONS, RowChange, checked_events, partitions_in};
+use crate::error::Error;
+use crate::subscriber::StoredEvent;
 
 /// Above this size, the cache forgets all rows whose outputs are acknowledged.
 const BYTES_MAX: usize = 64 << 20;

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use super::pool::TablePool;
 use super::{Row, Table};
-use crate::client::cluster::Cluster;
-use crate::client::due_time::{DueTime, check_timer_name, later_table};
-use crate::client::error::Error;
-use crate::client::subscriber::filter::Filter;
+use crate::cluster::Cluster;
+use crate::due_time::{DueTime, check_timer_name, later_table};
 use crate::entry::{DueClock, LATER_PREFIX, parse_event};
+use crate::error::Error;
 use crate::protocol::client::{ReadKind, TableRead};
+use crate::subscriber::filter::Filter;
 
 /// A delayed event that waits.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -103,7 +103,8 @@ impl Timers {
     }
 
     /// The first timers whose names begin with `prefix`, ordered by topic and name.
-    pub(crate) fn find(&self, filter: &str, prefix: &[u8], count_max: usize) -> Result<Vec<Timer>, Error> {
+    #[doc(hidden)]
+    pub fn find(&self, filter: &str, prefix: &[u8], count_max: usize) -> Result<Vec<Timer>, Error> {
         let filter = self.check_filter(filter)?;
         let mut timers = Vec::new();
         for status in self.0.cluster.tables()? {
@@ -129,7 +130,8 @@ impl Timers {
     }
 
     /// `is_wanted` gets the offset of the timer. If it returns false, the error is [`Conflict`](Error::Conflict).
-    pub(crate) fn cancel_if(
+    #[doc(hidden)]
+    pub fn cancel_if(
         &self,
         topic: &str,
         name: &[u8],

@@ -12,15 +12,15 @@ use super::write::Write;
 use super::{check_key, check_table_name, version_of};
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{ATTRIBUTES_COUNT_MAX, CONDITIONS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, WRITES_MAX};
-use crate::client::cluster::Cluster;
-use crate::client::due_time::{Due, DueTime, Timing};
-use crate::client::error::{Error, TRANSACTION};
-use crate::client::publisher::{Committed, Event};
+use crate::cluster::Cluster;
+use crate::due_time::{Due, DueTime, Timing};
 use crate::entry::{
     ID_ATTRIBUTE, RowChange, SUM_ATTRIBUTE, Signature, WRITES_ATTRIBUTE, checked_events, encode_event,
     sum_input,
 };
+use crate::error::{Error, TRANSACTION};
 use crate::protocol::client::{Condition, check_guarded};
+use crate::publisher::{Committed, Event};
 
 type OwnedAttributes = Vec<(String, Vec<u8>)>;
 
@@ -49,7 +49,8 @@ type OwnedAttributes = Vec<(String, Vec<u8>)>;
 /// Building it never fails: [`Transactions::commit`] reports bad input.
 #[derive(Clone, Debug, Default)]
 pub struct Transaction {
-    pub(crate) id: Option<Vec<u8>>,
+    #[doc(hidden)]
+    pub id: Option<Vec<u8>>,
     /// The sum of [`input`](Self::input).
     input_sum: Option<u64>,
     pub(crate) conditions: Vec<Condition>,
@@ -193,7 +194,8 @@ impl Transaction {
     }
 
     /// Gives each write the trace, unless the writes would then be too large.
-    pub(crate) fn add_trace(&mut self, trace: &crate::entry::Trace) {
+    #[doc(hidden)]
+    pub fn add_trace(&mut self, trace: &crate::entry::Trace) {
         let traced = trace.list_forms().find_map(|form| self.list_attributes_with(&form));
         self.writes
             .iter_mut()
@@ -228,11 +230,8 @@ impl Transaction {
     }
 
     /// Passes the writes to `take` as a publisher gets them: the first has the id, and those without a timestamp have `now_unix_ns`.
-    pub(crate) fn with_events<T>(
-        &self,
-        now_unix_ns: u64,
-        take: impl FnOnce(&[(Event<'_>, Timing<'_>)]) -> T,
-    ) -> T {
+    #[doc(hidden)]
+    pub fn with_events<T>(&self, now_unix_ns: u64, take: impl FnOnce(&[(Event<'_>, Timing<'_>)]) -> T) -> T {
         let count = self.writes.len().to_string();
         let mut attributes: Vec<_> = self.writes.iter().map(OwnedWrite::borrow_attributes).collect();
         if let Some(id) = &self.id

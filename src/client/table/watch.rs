@@ -14,15 +14,15 @@ use std::time::Duration;
 use super::read::Pages;
 use super::{Row, Table};
 use crate::base::ids::Offset;
-use crate::client::due_time::DueTime;
-use crate::client::error::Error;
-use crate::client::links::Waker;
-use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};
-use crate::client::wait::{Client, sealed::Wait};
+use crate::due_time::DueTime;
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, KEY_ATTRIBUTE, LATER_PREFIX, RETRY_ATTRIBUTE, RETRY_SUFFIX, RowChange,
     TIMERS_PRODUCER, check_key, encode_delayed,
 };
+use crate::error::Error;
+use crate::links::Waker;
+use crate::subscriber::{StartAt, StoredEvent, Subscriber};
+use crate::wait::{Client, sealed::Wait};
 
 /// A [`Watcher`] returns all rows as `Put`, then `CaughtUp` once, and then each change.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -149,7 +149,8 @@ fn change_of(event: &StoredEvent<'_>, prefix: &[u8]) -> Option<Change> {
 
 impl Change {
     /// The change that an event is, if its key begins with `prefix`.
-    pub(crate) fn find(event: &StoredEvent<'_>, prefix: &[u8]) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn find(event: &StoredEvent<'_>, prefix: &[u8]) -> Option<Self> {
         change_of(event, prefix)
     }
 }

@@ -1,8 +1,8 @@
 //! One write of a transaction or of a consumer's outputs. Rows and timers are events too, so each write becomes one event.
 
-use crate::client::due_time::{DueTime, Timing};
-use crate::client::error::Error;
-use crate::client::publisher::Event;
+use crate::due_time::{DueTime, Timing};
+use crate::error::Error;
+use crate::publisher::Event;
 
 /// For clients in other languages.
 #[doc(hidden)]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::fake::FakeCluster;
 use super::publisher::{TIMEOUT, assert_covers, assert_log, flush, publish_range};
 use super::publisher_trouble::with_200_in_flight;
-use crate::client::{Ack, Error, Event, Publisher, wait};
+use crate::{Ack, Error, Event, Publisher, wait};
 
 #[test]
 fn events_leave_without_further_calls() {
@@ -68,7 +68,6 @@ fn idle_program_follows_a_new_leader() {
 }
 
 #[test]
-#[cfg(feature = "cli")]
 fn outage_is_logged_once() {
     let log = tempfile::NamedTempFile::new().unwrap();
     tracing_subscriber::fmt().with_max_level(tracing::Level::INFO).with_writer(log.reopen().unwrap()).init();

@@ -2,13 +2,13 @@
 
 use super::fake::FakeCluster;
 use super::wait_for_end;
-use crate::client::Error;
+use crate::Error;
 
 fn read_checkpoint(sent: &'static [u8]) -> Result<Vec<u8>, Error> {
     let cluster = FakeCluster::start(2);
     cluster.state().checkpoint = sent;
     // The client learns the leader's address from the follower, so it is connected to both.
-    let client = crate::client::Cluster::at(&cluster.addresses[1..])?.with_timeout(super::FOREVER);
+    let client = crate::Cluster::at(&cluster.addresses[1..])?.with_timeout(super::FOREVER);
     wait_for_end(move || client.log_source()?.read_checkpoint())
 }
 

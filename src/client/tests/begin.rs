@@ -9,7 +9,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::consumer::{TIMEOUT, open, start, stored};
 use super::fake::FakeCluster;
 use super::subscriber::{fill, fill_with_topics};
-use crate::client::{Client, Consumer, Error, ErrorKind, Event, Outputs, Reject, StartAt, arm, wait};
+use crate::{Client, Consumer, Error, ErrorKind, Event, Outputs, Reject, StartAt, arm, wait};
 
 /// The offset of the next event, and its outputs.
 fn begin(consumer: &mut Consumer) -> (u64, Outputs) {

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::fake::FakeCluster;
 use super::subscriber::fill;
-use crate::client::{Cluster, Consumer, Error, Event, Reject, StartAt};
 use crate::protocol::client::{RequestErrorCode, Suspects};
+use crate::{Cluster, Consumer, Error, Event, Reject, StartAt};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -112,7 +112,7 @@ fn consumer_waits_after_1000_events_without_stored_position() {
 }
 
 /// Publishes two outputs for each even offset.
-fn copy_even(offset: u64, outputs: &mut crate::client::Outputs) -> Result<(), Error> {
+fn copy_even(offset: u64, outputs: &mut crate::Outputs) -> Result<(), Error> {
     for part in ["a", "b"].into_iter().filter(|_| offset.is_multiple_of(2)) {
         outputs.send(Event::new("copies", &format!("{offset}{part}")))?;
     }

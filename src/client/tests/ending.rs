@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::fake::FakeCluster;
 use super::publisher::{TIMEOUT, publish_range};
-use crate::client::error::warn::warn;
-use crate::client::subscriber::filter::Filter;
-use crate::client::{Error, Event, SharedPublisher};
+use crate::error::warn::warn;
+use crate::subscriber::filter::Filter;
+use crate::{Error, Event, SharedPublisher};
 
 const ENDING: &str = "TERCET_TEST_ENDING";
 
@@ -86,7 +86,6 @@ fn program() {
                 Filter::parse(&[filter]).unwrap();
             }
         }
-        #[cfg(feature = "cli")]
         "tracing" => {
             tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
             warn("something");
@@ -124,7 +123,6 @@ fn program_says_which_events_it_loses() {
 }
 
 #[test]
-#[cfg(feature = "cli")]
 fn subscriber_of_the_program_gets_the_warnings() {
     let lines = run("tracing");
     assert!(lines.len() == 2 && lines.iter().all(|line| line.contains("WARN")), "{lines:?}");

@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use self::consumers::StoredConsumer;
+use crate::Cluster;
 use crate::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
 };
-use crate::client::Cluster;
 use crate::entry::Durability;
 use crate::protocol::client::{
     AckKind, AckRun, Assignment, ChangeKind, ChangeOutcome, ClientHelloAccept, ClientHelloReply,

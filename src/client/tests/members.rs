@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::fake::{FakeCluster, dead_address};
 use crate::base::ids::{Incarnation, LogIndex, NodeId};
-use crate::client::{Cluster, Error, MemberStep};
 use crate::protocol::client::{ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode};
+use crate::{Cluster, Error, MemberStep};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT: Duration = Duration::from_secs(1);

@@ -1,7 +1,6 @@
 //! The client against scripted nodes on loopback, which speak the real protocol over real sockets.
 
 mod background;
-#[cfg(feature = "cli")]
 mod backup;
 mod begin;
 mod consumer;

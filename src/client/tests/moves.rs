@@ -6,7 +6,7 @@ use super::fake::{CLUSTER, FakeCluster, dead_address, keep_dead};
 use super::publisher::{TIMEOUT, assert_log, publish_range};
 use super::subscriber::fill;
 use crate::base::ids::ClusterId;
-use crate::client::{Error, Event, StartAt, Subscriber};
+use crate::{Error, Event, StartAt, Subscriber};
 
 /// Moves all nodes, one after the other. Each time, the others are restarted with the new address.
 fn move_each(cluster: &mut FakeCluster, mut check: impl FnMut(&FakeCluster)) {

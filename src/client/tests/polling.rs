@@ -11,10 +11,10 @@ use super::subscriber::fill;
 use super::wait_for_end;
 use crate::base::clock::Clock;
 use crate::base::net::{NetStream, Token};
-use crate::client::links::DIRECT_READS_NS;
-use crate::client::system::{Os, Poll, Stream, System, Wakeup};
-use crate::client::{Cluster, Event, Publisher, Readable, StartAt, arm};
+use crate::links::DIRECT_READS_NS;
 use crate::net::CredentialFiles;
+use crate::system::{Os, Poll, Stream, System, Wakeup};
+use crate::{Cluster, Event, Publisher, Readable, StartAt, arm};
 
 #[derive(Clone, Copy, Default, Debug)]
 struct Counts {

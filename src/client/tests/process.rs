@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::fake::{FakeCluster, dead_address};
 use super::publisher::{TIMEOUT, assert_log, publish_range};
-use crate::client::{Cluster, Error, Event, Publisher, SharedPublisher, StartAt, Subscriber, wait};
+use crate::{Cluster, Error, Event, Publisher, SharedPublisher, StartAt, Subscriber, wait};
 
 // SAFETY: the signatures are those of POSIX.
 unsafe extern "C" {

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use super::fake::{CLUSTER, FakeCluster, dead_address, server_that_sends};
 use super::wait_for_end;
 use crate::base::ids::{ClusterId, GroupId};
-use crate::client::{Ack, Cluster, Error, Event, Publisher, StartAt};
 use crate::protocol::frame::{FrameWriter, kind};
+use crate::{Ack, Cluster, Error, Event, Publisher, StartAt};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 

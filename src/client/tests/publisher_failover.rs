@@ -33,7 +33,7 @@ fn one_notice_moves_the_publisher() {
 fn sends_alone_find_the_new_leader_without_a_thread() {
     let cluster = FakeCluster::start(3);
     let (mut publisher, _) = with_200_in_flight(&cluster);
-    crate::client::arm(&mut publisher).unwrap();
+    crate::arm(&mut publisher).unwrap();
     cluster.elect_reported_by(2, Some(150), &[2]);
     let has_moved = (301..5_000).any(|sequence| {
         publish_range(&mut publisher, sequence, sequence);

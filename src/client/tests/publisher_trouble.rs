@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::fake::{FakeCluster, dead_address};
 use super::publisher::{TIMEOUT, assert_covers, assert_log, flush, publish_range};
-use crate::client::{Ack, Cluster, Error, Event, Publisher};
 use crate::protocol::client::PublishErrorCode;
+use crate::{Ack, Cluster, Error, Event, Publisher};
 
 /// How many events were sent again.
 pub(super) fn count_resent(cluster: &FakeCluster) -> usize {
@@ -273,7 +273,6 @@ fn publish_during_elections(seed: u64) {
 }
 
 #[test]
-#[cfg(feature = "cli")]
 fn refused_events_may_be_written_if_they_were_sent_before() {
     for was_sent in [false, true] {
         let cluster = FakeCluster::start(1);
@@ -295,7 +294,7 @@ fn refused_events_may_be_written_if_they_were_sent_before() {
 fn previous_release_gets_no_calls() {
     let cluster = FakeCluster::start(1);
     cluster.state().protocol = crate::protocol::frame::Protocol::Previous;
-    let publisher = crate::client::Cluster::at(&cluster.addresses).unwrap().publisher("p").unwrap();
+    let publisher = crate::Cluster::at(&cluster.addresses).unwrap().publisher("p").unwrap();
     let error = publisher.into_caller("book").unwrap_err();
     assert!(error.to_string().starts_with("calls need cluster version 10; upgrade all nodes"), "{error}");
 }

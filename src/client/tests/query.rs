@@ -6,9 +6,9 @@ use super::fake::{FakeCluster, dead_address, server_that_sends, silent_address};
 use super::{FOREVER, wait_for_end};
 use crate::base::address::Address;
 use crate::base::ids::{ClusterId, GroupId};
-use crate::client::cluster::Server;
-use crate::client::{Cluster, Error};
+use crate::cluster::Server;
 use crate::protocol::client::{NodeRole, ServerMessage};
+use crate::{Cluster, Error};
 
 const SHORT: Duration = Duration::from_secs(1);
 

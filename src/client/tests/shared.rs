@@ -4,7 +4,7 @@ use std::sync::{Arc, Barrier, OnceLock};
 use std::time::Duration;
 
 use super::fake::FakeCluster;
-use crate::client::{Error, Event, SharedPublisher};
+use crate::{Error, Event, SharedPublisher};
 
 const THREADS: u8 = 8;
 const EVENTS: u8 = 100;

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use super::fake::{CLUSTER, FakeCluster, dead_address, server_that_sends};
 use crate::base::ids::{ClusterId, Epoch, GroupId, LogIndex, Offset, ProducerId, Sequence, Term};
-use crate::client::{Cluster, Error, Position, StartAt, Subscriber};
 use crate::entry::{BatchAccumulator, BatchLimits, EventParts, ProducerRef, SealContext, encode_event};
 use crate::protocol::client::{ClientHelloReply, ServerMessage};
 use crate::protocol::frame::RefuseCode;
+use crate::{Cluster, Error, Position, StartAt, Subscriber};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

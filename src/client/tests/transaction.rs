@@ -2,8 +2,8 @@
 
 use super::fake::{FakeCluster, PRODUCER};
 use crate::base::ids::{Offset, Sequence};
-use crate::client::{Cluster, Committed, Error, Event, Transaction};
 use crate::protocol::client::{AckKind, AckRun};
+use crate::{Cluster, Committed, Error, Event, Transaction};
 
 /// Commits two events, which get these acknowledgements. `offset` is that of the first, or zero.
 fn commit(kinds: [AckKind; 2], offset: u64) -> Result<Committed, Error> {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::fake::{FakeCluster, dead_address};
-use crate::client::{Cluster, Error};
 use crate::protocol::client::TransferOutcome;
+use crate::{Cluster, Error};
 
 const SHORT: Duration = Duration::from_secs(1);
 

@@ -8,7 +8,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::fake::FakeCluster;
 use super::publisher::{TIMEOUT, assert_covers, assert_log, publish_range};
-use crate::client::{Client, Event, Readable, StartAt, arm, wait};
+use crate::{Client, Event, Readable, StartAt, arm, wait};
 
 /// Waits until one of the clients has something to do, and checks that `is_done` becomes true soon.
 fn wait_until(mut is_done: impl FnMut() -> bool) {

@@ -80,7 +80,7 @@ pub fn visit_events(
         if let Some(event) = subscriber.next(cluster.timeout)? {
             take(&event);
         } else if subscriber.position() == position && !subscriber.has_ended() {
-            return Err(Error::NoProgress { waiting: 1, waited: cluster.timeout });
+            return Err(Error::no_progress(1, cluster.timeout));
         }
         position = subscriber.position();
     }

@@ -82,7 +82,7 @@ pub fn erase(cluster: &Cluster, target: Target<'_>, mut linked: BTreeSet<Offset>
     }
     let text =
         "programs write such rows or timers again and again; stop them, and repeat the command".to_owned();
-    Err(Error::Conflict { text })
+    Err(Error::conflict(text))
 }
 
 /// The members that have not reported that they apply the target's erasure.

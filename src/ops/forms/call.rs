@@ -1,7 +1,7 @@
 //! The event of one call, for `tercet call` and `tercet web`.
 
+use crate::client::{Error, Event};
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, check_key};
-use crate::{Error, Event};
 
 /// Passes the event to `send`.
 pub fn with_call<T>(

@@ -6,8 +6,8 @@ use data_encoding::BASE64;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::StoredEvent;
-use crate::ops::forms::json::write_json_line;
+use crate::client::StoredEvent;
+use crate::forms::json::write_json_line;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Printer {
@@ -86,8 +86,8 @@ impl Printer {
 
 #[cfg(test)]
 mod tests {
-    use crate::StoredEvent;
     use crate::base::ids::Sequence;
+    use crate::client::StoredEvent;
     use crate::entry::{EventParts, encode_event, next_checked};
     use serde_json::{Value, json};
 
@@ -100,21 +100,17 @@ mod tests {
     fn print_with(printer: Printer, attributes: &[(&str, &[u8])], body: &[u8]) -> Vec<u8> {
         let sequence = Sequence(9);
         let topic = "quakes";
-        let parts = EventParts { sequence, timestamp_unix_ns: 0, priority: 0, topic, attributes, body };
+        let timestamp_unix_ns = 1_700_000_000_000_000_001;
+        let parts = EventParts { sequence, timestamp_unix_ns, priority: 0, topic, attributes, body };
         let mut encoded = Vec::new();
         encode_event(&mut encoded, &parts).unwrap();
-        let event = StoredEvent {
-            offset: 7,
-            index: 3,
-            topic: "quakes",
-            producer: "usgs",
-            sequence: 9,
-            timestamp_unix_ns: 1_700_000_000_000_000_001,
-            written_unix_ns: 1_700_000_000_000_000_002,
-            priority: 0,
-            attributes: next_checked(&encoded).unwrap().0.attributes,
-            body,
-        };
+        let event = StoredEvent::from_view(
+            &next_checked(&encoded).unwrap().0,
+            "usgs",
+            7,
+            3,
+            1_700_000_000_000_000_002,
+        );
         let mut out = Vec::new();
         printer.print(&mut out, &event).unwrap();
         out

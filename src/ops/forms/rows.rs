@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::print::attributes_json;
+use crate::client::{Change, DueTime, Row, Timer};
 use crate::entry::parse_event;
-use crate::ops::forms::json::write_json_line;
-use crate::{Change, DueTime, Row, Timer};
+use crate::forms::json::write_json_line;
 
 /// A row, or a change of a table, in JSON. A key or a value that is not UTF-8 is in the field whose name ends with `_base64`.
 #[derive(Serialize, Default)]

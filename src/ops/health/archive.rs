@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::{Finding, finding};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::{counted, days_text};
-use crate::client::ArchiveState;
+use crate::client::{ArchiveState, Cluster, Error, Members, NodeStatus};
 use crate::entry::{ArchivedTopic, FOREVER_NS, KeepRule, Span};
-use crate::{Cluster, Error, Members, NodeRole, NodeStatus};
+use crate::protocol::client::NodeRole;
 
 const ONLY_READABLE: &str = "the rules and their counts cover only the topics that this client may read; an administrator sees all topics";
 

@@ -5,7 +5,8 @@
 
 use super::standbys::is_standby;
 use super::{Finding, finding};
-use crate::{NodeRole, NodeStatus};
+use crate::client::NodeStatus;
+use crate::protocol::client::NodeRole;
 
 fn is_failing(status: &NodeStatus) -> bool {
     status.metrics.archive_is_failing

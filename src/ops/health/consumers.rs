@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::Row;
-use crate::NodeRole;
 use crate::base::document::Document;
 use crate::base::units::age_text;
+use crate::protocol::client::NodeRole;
 
 /// Information that does not count as a problem. Any client may ask for the status, so the summary names no consumer.
 #[derive(Debug)]

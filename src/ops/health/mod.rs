@@ -19,8 +19,8 @@ pub mod tables;
 use std::time::Duration;
 
 use crate::base::ids::Offset;
+use crate::client::{Error, NodeStatus};
 use crate::entry::Span;
-use crate::{Error, NodeStatus};
 
 /// A server and its answer.
 pub type Row = (String, Result<NodeStatus, Error>);

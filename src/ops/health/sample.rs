@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use super::Row;
 use super::problems::{Problem, find_problems};
 use super::stages::Stages;
-use crate::client::{Latency, SlowEvent};
-use crate::{Cluster, Error, NodeRole, NodeStatus};
+use crate::client::{Cluster, Error, Latency, NodeStatus, SlowEvent};
+use crate::protocol::client::NodeRole;
 
 /// The maximum length of [`History::rates`], which `tercet top` shows as bars.
 const SAMPLES_MAX: usize = 300;

@@ -5,10 +5,10 @@
 use std::time::{Duration, SystemTime};
 
 use super::{Finding, finding};
-use crate::NodeStatus;
 use crate::base::status::{StatusText, TextKind};
 use crate::base::tls::ClientRefusal;
 use crate::base::units::age_text;
+use crate::client::NodeStatus;
 
 /// Reports missing or expiring certificates, invalid files, and a node that accepts connections without TLS.
 pub(super) fn check_security(status: &NodeStatus) -> Vec<Finding> {

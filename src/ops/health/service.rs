@@ -6,15 +6,15 @@
 use serde_json::{Value, json};
 
 use super::{Finding, Row, finding};
-use crate::NodeStatus;
 use crate::base::clock::NS_PER_S;
 use crate::base::document::Document;
 use crate::base::service::{Agreement, ServiceCondition};
 use crate::base::status::TextKind;
 use crate::base::text::shown;
 use crate::base::units::{counted, duration_text, size_text};
+use crate::client::NodeStatus;
 use crate::entry::COMPARISONS_SINCE;
-use crate::ops::health::Unhealthy;
+use crate::health::Unhealthy;
 
 const PAGE: &str = "service-does-not-work.md";
 /// A snapshot, or the wait for outputs, is a problem if it takes longer than this.
@@ -234,9 +234,9 @@ pub(super) fn service_to_json(status: &NodeStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::check_space;
-    use crate::NodeRole;
     use crate::metrics::names;
-    use crate::ops::health::problems::tests::status;
+    use crate::protocol::client::NodeRole;
+    use crate::sample_status::status;
 
     #[test]
     fn space_for_the_state_is_checked() {

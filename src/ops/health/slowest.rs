@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::client::{STAGES, SlowEvent};
-use crate::ops::forms::show;
+use crate::forms::show;
 
 /// The stage in which an event has spent most of its time.
 pub struct LongestStage {

@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 
 use super::slowest::{self, LongestStage, longest_stage};
 use crate::client::{Latency, STAGES, SlowEvent};
+use crate::forms::show;
 use crate::metrics::{LatencyRecorder, LatencySummary};
-use crate::ops::forms::show;
 
 /// The CSS class of each stage, in the order of `STAGES`. The classes are colours in `bench/report.css`.
 const CLASSES: [&str; STAGES.len()] = ["third", "fourth", "second", "first", "fifth"];

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 use super::{Finding, Row, finding};
 use crate::base::units::{age_text, counted};
-use crate::{NodeRole, NodeStatus, StandbyProgress};
+use crate::client::{NodeStatus, StandbyProgress};
+use crate::protocol::client::NodeRole;
 
 const PAGE: &str = "second-site.md";
 /// A standby node that is further behind is a problem.
@@ -135,10 +136,11 @@ pub(super) fn standbys_to_json(rows: &[Row]) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::describe_standbys;
-    use crate::ops::health::Row;
-    use crate::ops::health::problems::find_problems;
-    use crate::ops::health::problems::tests::status;
-    use crate::{Error, NodeRole};
+    use crate::client::Error;
+    use crate::health::Row;
+    use crate::health::problems::find_problems;
+    use crate::protocol::client::NodeRole;
+    use crate::sample_status::status;
 
     /// Node 3 is a standby node. The first counters are those of the leader.
     fn rows(counters: &[(&str, i64)]) -> Vec<Row> {
@@ -177,8 +179,7 @@ mod tests {
         }
         rows[2].1.as_mut().unwrap().leader_id = None;
         assert_eq!(notes(&rows[2..]), ["this standby node has no leader"]);
-        rows[2].1 =
-            Err(Error::Unreachable { server: "127.0.0.1:3".parse().unwrap(), text: "no answer".to_owned() });
+        rows[2].1 = Err(Error::unreachable("127.0.0.1:3".parse().unwrap(), "no answer".to_owned()));
         assert_eq!(notes(&rows), ["no answer"]);
     }
 

@@ -14,8 +14,9 @@ use crate::base::document::Document;
 use crate::base::service::ServiceCondition;
 use crate::base::status::TextKind;
 use crate::base::units::{age_text, counted, size_text};
-use crate::ops::health::Unhealthy;
-use crate::{Cluster, Error, NodeRole, NodeStatus, TableStatus};
+use crate::client::{Cluster, Error, NodeStatus, TableStatus};
+use crate::health::Unhealthy;
+use crate::protocol::client::NodeRole;
 
 const PAGE: &str = "tables-are-full.md";
 /// From this part of the limit on, `status` warns.
@@ -216,9 +217,9 @@ pub(super) fn tables_to_json(status: &NodeStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::check_tables;
-    use crate::NodeRole;
     use crate::metrics::names;
-    use crate::ops::health::problems::tests::status;
+    use crate::protocol::client::NodeRole;
+    use crate::sample_status::status;
 
     #[test]
     fn leader_warns_from_80_percent() {

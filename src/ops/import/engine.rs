@@ -311,7 +311,7 @@ impl Engine<'_> {
 
     /// Returns any other error.
     fn record_reused_id(&mut self, error: Error) -> Result<(), Error> {
-        let Error::IdReused { id, sequence, offset } = error else { return Err(error) };
+        let Error::IdReused { id, sequence, offset, .. } = error else { return Err(error) };
         let ack = Ack { sequence, offset, is_duplicate: true };
         let now = Instant::now();
         self.tally.record_ack(&ack, now);

@@ -102,7 +102,7 @@ impl Letters {
                 let text = format!(
                     "the event at offset {offset} has no valid attribute {TOPIC}, so it can't be published again"
                 );
-                return Err(Error::UnknownLetter { text });
+                return Err(Error::unknown_letter(text));
             }
             self.invalid.insert(offset);
             return Ok(());
@@ -227,7 +227,7 @@ impl Letters {
         let advice =
             format!("`tercet subscribe --until-end --json --topic={}` shows all", shell_word(&self.topic));
         let line = format!("no dead letter of consumer '{}' is at offset {offset}; {advice}", shown(name));
-        Error::UnknownLetter { text: line }
+        Error::unknown_letter(line)
     }
 }
 

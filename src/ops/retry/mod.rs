@@ -108,7 +108,7 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
             "consumer '{name}' would not get its retries; they need cluster version 10, and a start of its program with the library of \
              this release"
         );
-        return Err(Error::NeedsUpgrade { text });
+        return Err(Error::needs_upgrade(text));
     }
     let letters = Letters::read(cluster, name, offset, &binding.replays)?;
     let chosen = letters.choose();
@@ -146,7 +146,7 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
             let text = format!(
                 "another retry of consumer '{name}' has begun; repeat the command to publish what is left"
             );
-            Err(Error::NeedsChoice { text })
+            Err(Error::needs_choice(text))
         }
         published => published.map(|()| retried),
     }
@@ -211,7 +211,7 @@ fn read(
         if let Some(event) = subscriber.next(cluster.timeout)? {
             visit(event)?;
         } else if subscriber.position() == position && !subscriber.has_ended() {
-            return Err(Error::NoProgress { waiting: 1, waited: cluster.timeout });
+            return Err(Error::no_progress(1, cluster.timeout));
         }
     }
     Ok(())

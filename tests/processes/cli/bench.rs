@@ -6,9 +6,9 @@ use crate::cluster::{DISK_STALL_LIMIT_S, Running, run, run_with_own_nodes, spawn
 use crate::needs::{Skip, skip};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tercet::base::settings::{IdleStrategy, Settings};
 use tercet::host::cores::{join_cores, parse_cores};
 use tercet::host::processes::{listener, own_cores};
+use tercet::settings::{IdleStrategy, Settings};
 
 fn bench(arguments: &[&str], dir: &std::path::Path) -> Value {
     let output = dir.to_str().expect("a UTF-8 path");

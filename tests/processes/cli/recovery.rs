@@ -7,9 +7,9 @@ use serde_json::json;
 use tercet::backup::NewLog;
 use tercet::base::limits::SEGMENT_BYTES_MIN;
 use tercet::entry::Entry;
+use tercet::lifecycle::GROUP;
 use tercet::log::layout::HARD_STATE_NAME;
 use tercet::log::{Identity, LogOptions, RealDisk, read_checkpoints, read_entries};
-use tercet::node::GROUP;
 use tercet::{Due, Durability, Event, StartAt, Transaction};
 
 use super::archive::{client, keep_briefly, publish_orders, tercet};

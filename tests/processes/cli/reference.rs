@@ -7,7 +7,7 @@ use std::fs;
 
 use crate::cluster::{TestCluster, run, run_with, run_with_own_nodes};
 use serde_json::Value;
-use tercet::node::FAMILIES;
+use tercet::lifecycle::FAMILIES;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/REFERENCE.md");
 

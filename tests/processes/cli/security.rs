@@ -13,11 +13,12 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tercet::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartId};
 use tercet::base::net::{Net, NetStream};
-use tercet::base::settings::{Durability, Settings};
 use tercet::base::tls::node_name;
+use tercet::entry::Durability;
 use tercet::net::{Credentials, MioNet, SharedCredentials};
 use tercet::protocol::frame::{ProtocolOffer, split_frame_within};
 use tercet::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame};
+use tercet::settings::Settings;
 
 use crate::certificates::Authority;
 use crate::cluster::{TestCluster, run, run_with, spawn, use_certificate, wait_for};

@@ -8,17 +8,16 @@ use std::time::{Duration, SystemTime};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use crate::ReadFrom;
+use crate::args::connect::{self, ClusterOptions};
 use crate::base::text::{escape, shown};
 use crate::base::units::age_text;
-use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
+use crate::client::{Cluster, ConsumerStatus, ReadFrom, Reset, ResetTo};
 use crate::ops::forms::place::{check_place, parse_place};
 use crate::ops::health::lists::{consumer_json, consumer_with_workers_json, consumers_json};
 use crate::ops::retry::{Retried, retry};
-use crate::{Cluster, ConsumerStatus, Reset, ResetTo};
+use crate::terminal::exit::{FAILED, Failure, Outcome};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
 EVENTS BEHIND  events from there to the end of the log, of all topics\n\

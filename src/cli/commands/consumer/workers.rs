@@ -1,9 +1,9 @@
 //! Formats the table of workers for `tercet consumer show`: the programs that use a consumer, their partitions, and how far each is
 //! behind.
 
-use crate::WorkerStatus;
 use crate::base::units::age_text;
-use crate::cli::terminal::output;
+use crate::client::WorkerStatus;
+use crate::terminal::output;
 
 pub fn to_table(workers: &[WorkerStatus], is_shared: bool) -> String {
     let none = || "-".to_owned();

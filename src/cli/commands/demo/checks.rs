@@ -6,9 +6,9 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::cli::terminal::exit::{Failure, UNAVAILABLE};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::{Cluster, NodeStatus, StartAt, StoredEvent};
+use crate::client::{Cluster, NodeStatus, StartAt, StoredEvent};
+use crate::terminal::exit::{Failure, UNAVAILABLE};
+use crate::terminal::interrupt::Interrupt;
 
 /// The longest wait for a node to catch up.
 pub const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);

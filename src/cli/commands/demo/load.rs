@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::base::pace::Pace;
-use crate::cli::terminal::interrupt::Interrupt;
+use crate::client::{Ack, Error, Event, Publisher};
 use crate::host::ack_gaps::AckGaps;
 use crate::host::comparison::make_body;
 use crate::metrics::LatencyRecorder;
-use crate::{Ack, Error, Event, Publisher};
+use crate::terminal::interrupt::Interrupt;
 
 pub const TOPIC: &str = "load";
 pub const PRODUCER: &str = "demo-load";

@@ -18,10 +18,10 @@ use clap::Args;
 
 use self::report::Report;
 use self::steps::Demo;
-use crate::cli::args::parse_duration;
-use crate::cli::terminal::exit::{CORRUPT, Failure, Outcome};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
+use crate::args::parse_duration;
+use crate::terminal::exit::{CORRUPT, Failure, Outcome};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 #[derive(Args)]
 pub struct DemoOptions {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use crate::base::units::show_ns;
-use crate::cli::terminal::output;
 use crate::metrics::LatencySummary;
+use crate::terminal::output;
 
 pub struct Check {
     /// The key in the JSON output.

@@ -12,19 +12,19 @@ use super::checks;
 use super::load::{self, LoadResult};
 use super::report::Report;
 use crate::base::ids::{LogIndex, NodeId};
-use crate::cli::events::import::Ended;
-use crate::cli::local::cluster::NodeProcesses;
-use crate::cli::local::verify::check;
-use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::cli::terminal::interrupt::Interrupt;
+use crate::client::{Cluster, NodeStatus};
 use crate::config::Sources;
 use crate::entry::Durability;
+use crate::events::import::Ended;
 use crate::host::comparison::{Comparison, Faults};
+use crate::local::cluster::NodeProcesses;
+use crate::local::verify::check;
 use crate::ops::health::checksum_text;
 use crate::ops::import::engine::{self, Job, Progress};
 use crate::ops::import::input::Input;
 use crate::ops::import::tally::Tally;
-use crate::{Cluster, NodeStatus};
+use crate::terminal::exit::{FAILED, Failure};
+use crate::terminal::interrupt::Interrupt;
 
 /// A week of real earthquakes, see `data/README.md`.
 const EARTHQUAKES: &[u8] = include_bytes!("../../../../data/earthquakes.ndjson");
@@ -109,7 +109,7 @@ impl<'a> Demo<'a> {
             let _ = waker.wake();
         });
         let job = Job { topic: QUAKES_TOPIC, ..Job::default() };
-        let mut is_interrupted = |_: Progress, _: &crate::Publisher| self.interrupt.is_set();
+        let mut is_interrupted = |_: Progress, _: &crate::client::Publisher| self.interrupt.is_set();
         let engine::Report { tally, lines, outcome } =
             engine::run(&mut publisher, input, job, &mut is_interrupted);
         let ended = Ended {
@@ -372,5 +372,5 @@ impl<'a> Demo<'a> {
 }
 
 fn print_step(step: usize, what: &str) {
-    crate::cli::terminal::output::print_stderr(format_args!("[{step}/{STEPS}] {what}"));
+    crate::terminal::output::print_stderr(format_args!("[{step}/{STEPS}] {what}"));
 }

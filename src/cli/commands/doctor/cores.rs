@@ -8,9 +8,9 @@ use std::path::Path;
 
 use super::check::Check;
 use super::host::Host;
-use crate::base::settings::ThreadSettings;
 use crate::host::cores::{join_cores, parse_cores};
 use crate::log::layout::LOCK_NAME;
+use crate::settings::ThreadSettings;
 
 /// The limits of one process.
 #[derive(Default)]

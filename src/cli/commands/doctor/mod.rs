@@ -20,16 +20,16 @@ use self::check::Check;
 use self::cores::{Cores, find_node};
 use self::host::Host;
 use self::measure::RoundTrips;
-use crate::Durability;
+use crate::args::node;
 use crate::base::document::Document;
-use crate::cli::args::node;
-use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::output;
 use crate::config::Settings;
+use crate::entry::Durability;
 use crate::host::machine::Limits;
+use crate::lifecycle::check_security;
 use crate::metrics::LatencySummary;
-use crate::node::check_security;
 use crate::ops::forms::show;
+use crate::terminal::exit::{Failure, Outcome};
+use crate::terminal::output;
 
 #[derive(Args)]
 #[command(

@@ -30,10 +30,10 @@ use super::processes::{
 use super::signals::{self, KEYBOARD_SIGNALS, STOP_SIGNALS};
 use super::spawn::start;
 use crate::base::clock::NS_PER_S;
-use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
-use crate::cli::terminal::interrupt::is_ignored_by;
-use crate::cli::terminal::output::print_stderr;
 use crate::client::system::boot_ns;
+use crate::terminal::exit::{Failure, Outcome, UNAVAILABLE};
+use crate::terminal::interrupt::is_ignored_by;
+use crate::terminal::output::print_stderr;
 
 /// A wait doesn't count while the machine is suspended, so the guard looks at the boot time this often.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -102,7 +102,7 @@ pub fn run(options: &GuardOptions) -> Outcome {
 
     // The command starts only after a deadline that is still in the future.
     let until_ns = match notifications.recv() {
-        Ok(Notification::Order(Order::Signal { .. })) => return Err(crate::Error::Interrupted.into()),
+        Ok(Notification::Order(Order::Signal { .. })) => return Err(crate::client::Error::Interrupted.into()),
         Ok(Notification::Order(Order::HeldUntil(until_ns))) if until_ns > boot_ns() => until_ns,
         _ => {
             return Err(Failure::new(

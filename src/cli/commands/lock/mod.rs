@@ -34,15 +34,15 @@ use rustix::process::Pid;
 use self::messages::{CommandEnded, Order, receive, send};
 use self::processes::{adopt_orphans, has_child, kill_descendants, send_to_all};
 use self::signals::Received;
-use crate::Lock;
+use crate::args::connect::{self, TlsOptions};
+use crate::args::{parse_delay, parse_timeout};
 use crate::base::shell::last_argument;
 use crate::base::text::shown;
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::{parse_delay, parse_timeout};
-use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE, reserve_code_1};
-use crate::cli::terminal::inherited;
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output::print_stderr;
+use crate::client::Lock;
+use crate::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE, reserve_code_1};
+use crate::terminal::inherited;
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output::print_stderr;
 
 #[derive(Args)]
 #[command(

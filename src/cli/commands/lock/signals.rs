@@ -16,9 +16,9 @@ use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::siginfo::Cause;
 
 use super::messages::{Order, send};
-use crate::cli::terminal::interrupt::{Interrupt, without_ignored};
-use crate::cli::terminal::output::finish_stderr;
 use crate::client::system::boot_ns;
+use crate::terminal::interrupt::{Interrupt, without_ignored};
+use crate::terminal::output::finish_stderr;
 
 /// These signals ask the command to end.
 pub const STOP_SIGNALS: [c_int; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];

@@ -22,8 +22,8 @@ use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
 
 use super::processes::adopt_orphans;
 use super::signals::{self, KEYBOARD_SIGNALS};
-use crate::cli::terminal::inherited;
 use crate::client::system::boot_ns;
+use crate::terminal::inherited;
 
 /// Linux before 5.9 can't close all descriptors in one call.
 const DESCRIPTORS_MAX: c_int = 1 << 14;

@@ -18,12 +18,12 @@ use crate::backup::{
 };
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::units::{counted, show_bytes};
-use crate::cli::local::verify::check;
-use crate::cli::terminal::exit::Failure;
-use crate::cli::terminal::output::print_stderr;
 use crate::entry::{NEVER, Span};
+use crate::lifecycle::NodeFailure;
+use crate::local::verify::check;
 use crate::log::{VerifyReport, read_checkpoints, read_first_offset};
-use crate::node::NodeFailure;
+use crate::terminal::exit::Failure;
+use crate::terminal::output::print_stderr;
 
 pub(super) struct Checked {
     files: u64,

@@ -8,12 +8,12 @@ use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::StoredEvent;
 use crate::archive::{Archived, KeepFilter};
 use crate::base::units::counted;
-use crate::cli::terminal::output::print_stderr;
+use crate::client::StoredEvent;
 use crate::entry::{ArchiveRules, EntryView};
 use crate::ops::forms::print::Printer;
+use crate::terminal::output::print_stderr;
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
 /// the error.
@@ -79,18 +79,7 @@ impl<W: Write> Export<W> {
         for flaw in self.flaws.drain(..) {
             print_stderr(format_args!("warning: the output can lack events, or have erased ones: {flaw}"));
         }
-        let event = StoredEvent {
-            offset: offset.0,
-            index: index.0,
-            topic: event.topic,
-            producer,
-            sequence: event.sequence.0,
-            timestamp_unix_ns: event.timestamp_unix_ns,
-            written_unix_ns,
-            priority: event.priority,
-            attributes: event.attributes,
-            body: event.body,
-        };
+        let event = StoredEvent::from_view(&event, producer, offset.0, index.0, written_unix_ns);
         if self.failure.is_none() {
             self.line.clear();
             let printed = Printer::Json.print(&mut self.line, &event);

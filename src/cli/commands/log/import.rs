@@ -12,14 +12,14 @@ use crate::archive::delete_marks;
 use crate::backup::{self, ArchiveNeeds, Input, Lineage, check_origins, gaps_before, read_options};
 use crate::base::ids::LogIndex;
 use crate::base::units::counted;
-use crate::cli::local::verify::check;
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
-use crate::cli::terminal::output;
 use crate::entry::Span;
+use crate::lifecycle::{GROUP, NO_NODE, NodeFailure};
+use crate::local::verify::check;
 use crate::log::layout::{LOCK_NAME, group_dir};
 use crate::log::{Disk, RealDisk, read_checkpoints, read_entries, read_first_offset};
-use crate::node::{GROUP, NO_NODE, NodeFailure};
 use crate::s3::{is_address, open_input};
+use crate::terminal::exit::{FAILED, Failure, Outcome};
+use crate::terminal::output;
 
 #[derive(Args)]
 pub struct ImportOptions {

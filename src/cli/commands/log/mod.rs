@@ -22,13 +22,13 @@ pub use self::report::to_json;
 use crate::archive::KeepFilter;
 use crate::backup::{ArchiveNeeds, Input, PointSearch, Until, read_options};
 use crate::base::ids::Offset;
-use crate::cli::local::verify::{CheckError, check};
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
-use crate::cli::terminal::output::{self, is_broken_pipe};
 use crate::entry::Span;
+use crate::local::verify::{CheckError, check};
 use crate::log::layout::HARD_STATE_NAME;
 use crate::log::{LogError, LostRun, VerifyReport, read_checkpoints};
 use crate::s3::open_input;
+use crate::terminal::exit::{FAILED, Failure, Outcome};
+use crate::terminal::output::{self, is_broken_pipe};
 
 #[derive(Subcommand)]
 pub enum LogCommand {
@@ -116,7 +116,7 @@ pub fn verify(options: &LogOptions) -> Outcome {
             if options.json {
                 output::print_json(&report::error_to_json(&error, &lost))?;
             } else {
-                crate::cli::terminal::output::print_stdout(report::lost_to_text(&lost))?;
+                crate::terminal::output::print_stdout(report::lost_to_text(&lost))?;
             }
             Err(error.into_failure(data_dir))
         }
@@ -135,7 +135,7 @@ fn check_hard_state(data_dir: &Path, report: VerifyReport) -> Result<VerifyRepor
 
 /// A node's log can end with a leader's checkpoint, but each backup has entries.
 fn check_backup_has_entries(data_dir: &Path, report: VerifyReport) -> Result<VerifyReport, CheckError> {
-    if report.recovery.entries > 0 || report.identity.node_id != crate::node::NO_NODE {
+    if report.recovery.entries > 0 || report.identity.node_id != crate::lifecycle::NO_NODE {
         return Ok(report);
     }
     let what = "the backup has lost its segments".to_owned();

@@ -9,7 +9,7 @@ use super::{LogError, LostRun, VerifyReport};
 use crate::backup::{NoPoint, Point};
 use crate::base::ids::EntryId;
 use crate::base::limits::NODE_ID_MAX;
-use crate::cli::local::verify::CheckError;
+use crate::local::verify::CheckError;
 use crate::ops::health::checksum_text;
 
 fn id_json(id: EntryId) -> Value {

@@ -13,9 +13,9 @@ use rustix::io::{ioctl_fionread, retry_on_intr};
 
 use super::explain_write_error;
 use super::source::Source;
-use crate::cli::terminal::exit::{FAILED, Failure};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output::{Stdin, is_broken_pipe, unread_bytes};
+use crate::terminal::exit::{FAILED, Failure};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output::{Stdin, is_broken_pipe, unread_bytes};
 
 /// A signal is noticed within this time.
 const WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };

@@ -22,19 +22,18 @@ use self::confirm::Confirmations;
 use self::progress::SearchProgress;
 use self::source::Source;
 use self::start::wait_for_start;
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::{parse_attribute, parse_base64};
-use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE};
-use crate::cli::terminal::interrupt::{GRACE, Interrupt};
-use crate::cli::terminal::output::{
-    Stdout, is_broken_pipe, is_stdout_remote, print_stderr, wait_until_stdout_closes,
-    wait_until_stdout_is_taken, was_stdout_closed,
-};
-use crate::client::{End, explain_start_beyond_end};
+use crate::args::connect::{self, TlsOptions};
+use crate::args::{parse_attribute, parse_base64};
+use crate::client::{Cluster, End, ErrorKind, ReadFrom, explain_start_beyond_end};
 use crate::entry::KEY_ATTRIBUTE;
 use crate::ops::forms::place::{check_place, parse_end_time, parse_place};
 use crate::ops::forms::print::Printer;
-use crate::{Cluster, ErrorKind, ReadFrom};
+use crate::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE};
+use crate::terminal::interrupt::{GRACE, Interrupt};
+use crate::terminal::output::{
+    Stdout, is_broken_pipe, is_stdout_remote, print_stderr, wait_until_stdout_closes,
+    wait_until_stdout_is_taken, was_stdout_closed,
+};
 
 #[derive(Args)]
 #[command(
@@ -136,7 +135,7 @@ const STDOUT_BYTES: usize = 256 << 10;
 const SETTLE_TIME: Duration = Duration::from_millis(100);
 
 pub fn run(options: &SubscribeOptions) -> Outcome {
-    crate::cli::terminal::heap::keep_freed_memory();
+    crate::terminal::heap::keep_freed_memory();
     let from = parse_place("--from", options.from.as_deref().unwrap_or("earliest"))?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet subscribe", NO_PROGRESS_TIMEOUT)?;
     // Otherwise the library would print these warnings as lines of a log.
@@ -144,7 +143,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
         .topic
         .iter()
         .filter_map(|filter| crate::client::take_filter_warning(filter))
-        .for_each(crate::cli::terminal::output::print_stderr);
+        .for_each(crate::terminal::output::print_stderr);
 
     let interrupt = Interrupt::install(GRACE)?;
     if options.count == Some(0) {

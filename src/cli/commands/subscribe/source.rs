@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use super::SubscribeOptions;
 use crate::base::shell::reset_command;
-use crate::cli::terminal::exit::Failure;
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output::print_stderr;
-use crate::client::End;
-use crate::{
-    Cluster, Consumer, Error, LogEnd, Read, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until, Waker,
+use crate::client::{
+    Cluster, Consumer, End, Error, LogEnd, Read, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until,
+    Waker,
 };
+use crate::terminal::exit::Failure;
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output::print_stderr;
 
 pub enum Source {
     Subscriber(Box<Subscriber>),
@@ -34,7 +34,7 @@ impl Source {
             let text = format!(
                 "consumer '{name}' has the state '{table}', which would lack the printed events; use --from instead of --consumer"
             );
-            return Err(Error::NeedsChoice { text });
+            return Err(Error::needs_choice(text));
         }
         let filters = match &options.topic[..] {
             [] => stored.as_ref().map_or("*", |stored| &stored.filter).split(' ').collect(),

@@ -6,12 +6,11 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use super::SubscribeOptions;
-use crate::Cluster;
 use crate::base::units::age_text;
-use crate::cli::terminal::exit::Failure;
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output::{print_stderr, wait_until_stdout_closes};
-use crate::client::WindowEnd;
+use crate::client::{Cluster, WindowEnd};
+use crate::terminal::exit::Failure;
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output::{print_stderr, wait_until_stdout_closes};
 
 /// A longer wait is explained.
 const SILENT_WAIT: Duration = Duration::from_secs(3);

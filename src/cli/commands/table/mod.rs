@@ -16,18 +16,18 @@ use serde::Serialize;
 use serde_json::json;
 
 use self::bulk::ImportOptions;
+use crate::args::connect::{self, ClusterOptions, TlsOptions};
+use crate::args::{parse_delay, parse_timeout};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::base::text::{escape, shown, write_escaped};
-use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
-use crate::cli::args::{parse_delay, parse_timeout};
-use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
-use crate::cli::terminal::interrupt::{GRACE, Interrupt};
-use crate::cli::terminal::output;
+use crate::client::{Change, Cluster, DueTime};
 use crate::ops::forms::json::write_json_line;
 use crate::ops::forms::place::parse_due_time;
 use crate::ops::forms::rows::{RowJson, write_change, write_row};
 use crate::ops::health::tables::{ListedTable, TableList, TablesSize};
-use crate::{Change, Cluster, DueTime};
+use crate::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
+use crate::terminal::interrupt::{GRACE, Interrupt};
+use crate::terminal::output;
 
 /// `watch` prints its buffer when the buffer has this size, or when no further change is ready.
 const STDOUT_BYTES: usize = 64 << 10;
@@ -276,7 +276,7 @@ fn write(
     table: &str,
     Force { force }: Force,
     options: &ClusterOptions,
-    change: impl FnOnce(&mut crate::Table) -> Result<u64, crate::Error>,
+    change: impl FnOnce(&mut crate::client::Table) -> Result<u64, crate::client::Error>,
 ) -> Result<(), Failure> {
     let offset = change(&mut connect(options)?.table(table)?.forced(force))?;
     let text = if options.json { json!({ "offset": offset }) } else { offset.into() };
@@ -387,7 +387,7 @@ fn watch(options: &WatchOptions, interrupt: &Interrupt) -> Result<(), Failure> {
                     ));
                 }
             }
-            change => drop(change.map_err(crate::Error::for_watcher)?),
+            change => drop(change.map_err(crate::client::Error::for_watcher)?),
         }
     }
 }

@@ -9,14 +9,14 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Text};
 use ratatui::widgets::Sparkline;
 
-use crate::NodeStatus;
-use crate::cli::terminal::output;
+use crate::client::NodeStatus;
 use crate::ops::forms::show;
 use crate::ops::health::consumers::ConsumerSummary;
 use crate::ops::health::sample::{History, RatePoint, Sample};
 use crate::ops::health::stages::Stages;
 use crate::ops::health::standbys::{describe_standbys, role_of};
 use crate::ops::health::{Row, slowest};
+use crate::terminal::output;
 
 const HEADER: Style = Style::new().add_modifier(Modifier::DIM);
 const PROBLEM: Style = Style::new().fg(Color::Red);

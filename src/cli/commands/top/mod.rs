@@ -15,14 +15,14 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 
-use crate::Cluster;
-use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::parse_timeout;
-use crate::cli::terminal::exit::{Failure, INTERRUPTED, Outcome};
-use crate::cli::terminal::interrupt::{GRACE, Interrupt};
-use crate::cli::terminal::output;
+use crate::args::connect::{self, TlsOptions};
+use crate::args::parse_timeout;
+use crate::client::Cluster;
 use crate::ops::health::sample::{History, Sample};
 use crate::ops::health::{ANSWER_TIMEOUT, no_answer};
+use crate::terminal::exit::{Failure, INTERRUPTED, Outcome};
+use crate::terminal::interrupt::{GRACE, Interrupt};
+use crate::terminal::output;
 
 #[derive(Args)]
 pub struct TopOptions {
@@ -88,7 +88,7 @@ fn show_until_key(
             Ok(sample) => history.add(sample),
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => {
-                return Err(Failure::new(crate::cli::terminal::exit::FAILED, "cannot open a socket"));
+                return Err(Failure::new(crate::terminal::exit::FAILED, "cannot open a socket"));
             }
         }
         terminal.draw(|frame| draw::draw(frame, &history))?;
@@ -135,7 +135,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::{History, Sample, draw_text};
-    use crate::Cluster;
+    use crate::client::Cluster;
 
     #[test]
     fn narrow_terminal_shows_whole_problems() {

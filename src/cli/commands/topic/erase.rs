@@ -7,18 +7,17 @@ use clap::Args;
 use serde_json::json;
 
 use super::shared::{list_names, to_time};
+use crate::args::connect::ClusterOptions;
+use crate::args::parse_base64;
 use crate::base::ids::Offset;
 use crate::base::text::shown;
 use crate::base::units::{counted, days_text, size_text, utc_text};
-use crate::cli::args::connect::ClusterOptions;
-use crate::cli::args::parse_base64;
-use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
-use crate::cli::terminal::output;
-use crate::client::ArchiveState;
+use crate::client::{ArchiveState, Cluster, Error, Event};
 use crate::entry::{ERASURES_TOPIC, Erasure, HIDING_SINCE, validate_topic};
 use crate::ops::erase::{self, Found, Rows, Target};
 use crate::protocol::erased::Erased;
-use crate::{Cluster, Error, Event};
+use crate::terminal::exit::{FAILED, Failure, UNAVAILABLE};
+use crate::terminal::output;
 
 /// A retry must not bring an erased event back. But a user who erases a faulty import expects that a second import stores it again.
 const STAY_DUPLICATES: &str =

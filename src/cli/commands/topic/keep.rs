@@ -14,22 +14,21 @@ use clap::Args;
 use serde_json::json;
 
 use super::shortening::{Deleted, to_filter};
+use crate::args::connect::ClusterOptions;
+use crate::args::parse_delay;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::last_argument;
 use crate::base::text::{escape, shown};
 use crate::base::units::{counted, days_text, show_bytes};
-use crate::cli::args::connect::ClusterOptions;
-use crate::cli::args::parse_delay;
-use crate::cli::terminal::exit::Failure;
-use crate::cli::terminal::output;
-use crate::client::{ArchiveChange, ArchiveState};
+use crate::client::{ArchiveChange, ArchiveState, Cluster, Error};
 use crate::entry::{
     DEAD_LETTERS_PATTERN, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping, Span, is_keep_pattern,
 };
 use crate::kafka::gateway::{disown_rule, read_wanted_ages};
 use crate::kafka::wire::is_valid_topic;
 use crate::ops::health::archive::{ArchiveList, count_missing};
-use crate::{Cluster, Error};
+use crate::terminal::exit::Failure;
+use crate::terminal::output;
 
 /// The longest wait for each answer about the events of a rule. A change doesn't depend on these answers, because the change
 /// can be the way out of a fault.

@@ -10,15 +10,14 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use crate::args::connect::{self, ClusterOptions};
 use crate::base::text::escape;
-use crate::base::units::age_text;
-use crate::base::units::show_bytes;
-use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::terminal::exit::{Failure, Outcome};
-use crate::cli::terminal::interrupt::Interrupt;
-use crate::cli::terminal::output;
+use crate::base::units::{age_text, show_bytes};
+use crate::client::{Cluster, TopicStatus};
 use crate::ops::health::lists::{topic_idle, topics_json};
-use crate::{Cluster, TopicStatus};
+use crate::terminal::exit::{Failure, Outcome};
+use crate::terminal::interrupt::Interrupt;
+use crate::terminal::output;
 
 #[derive(Subcommand)]
 pub enum TopicCommand {

@@ -15,10 +15,9 @@ use super::shared::{list_names, to_time};
 use crate::base::ids::Offset;
 use crate::base::text::shown;
 use crate::base::units::{counted, utc_text};
-use crate::client::ArchiveState;
+use crate::client::{ArchiveState, Cluster, Error, Read, ReadFrom, StartAt, TopicStatus};
 use crate::entry::{ArchivedTopics, KeepRule, Span, TopicRow};
 use crate::ops::erase::visit_events;
-use crate::{Cluster, Error, Read, ReadFrom, StartAt, TopicStatus};
 
 /// The events that a change deletes or gives up, counted by topic.
 #[derive(Default)]

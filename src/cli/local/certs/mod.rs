@@ -16,10 +16,10 @@ use rcgen::KeyPair;
 
 use self::issue::{Certificate, create_ca, create_key, is_complete, issue};
 pub use self::issue::{DAY, Holder};
+use crate::args::node::explain_bad_dir_name;
 use crate::base::tls::separate_sections;
-use crate::cli::args::node::explain_bad_dir_name;
-use crate::cli::terminal::exit::Failure;
-use crate::cli::terminal::output;
+use crate::terminal::exit::Failure;
+use crate::terminal::output;
 
 const PLAYBOOK: &str = "docs/playbooks/certificates.md";
 /// Each file has this name until it is complete.

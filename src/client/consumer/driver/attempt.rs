@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Driver, Mode};
-use crate::client::consumer::engine::{Admission, Cause, Deadline, Size, Verdict};
-use crate::client::consumer::outputs::Outputs;
-use crate::client::consumer::readers::{Found, Readers};
-use crate::client::error::Error;
-use crate::client::subscriber::{KeptEvent, StoredEvent};
+use crate::consumer::engine::{Admission, Cause, Deadline, Size, Verdict};
+use crate::consumer::outputs::Outputs;
+use crate::consumer::readers::{Found, Readers};
+use crate::error::Error;
+use crate::subscriber::{KeptEvent, StoredEvent};
 
 impl Driver {
     /// Finds the event for `Consumer::next`, and counts it as returned.

@@ -19,11 +19,11 @@ use super::standby::Standby;
 use super::worker::Worker;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
-use crate::client::cluster::Cluster;
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
-use crate::client::requests::single::{Pending, Requester};
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::error::warn::warn;
 use crate::protocol::client::ConsumerOpened;
+use crate::requests::single::{Pending, Requester};
 
 /// After this long without a turn, the leader may have seen 3 s of silence, because the last heartbeat can be a second older.
 const SLOW_EVENT_NS: u64 = 2 * NS_PER_S;

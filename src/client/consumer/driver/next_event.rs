@@ -12,13 +12,13 @@
 use std::time::Duration;
 
 use super::{Driver, Mode, PassingQuestion};
+use crate::admin::archive::Reader;
 use crate::base::ids::Offset;
-use crate::client::admin::archive::Reader;
-use crate::client::consumer::engine::Deadline;
-use crate::client::consumer::readers::{Found, Readers};
-use crate::client::error::Error;
-use crate::client::requests::single::{Pending, Requester};
+use crate::consumer::engine::Deadline;
+use crate::consumer::readers::{Found, Readers};
 use crate::entry::{Passing, partitions_in};
+use crate::error::Error;
+use crate::requests::single::{Pending, Requester};
 
 /// A call with a short timeout waits this long for the leader to say what the consumer passes.
 const PASSING_TIMEOUT_MIN: Duration = Duration::from_secs(1);

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Driver;
-use crate::client::consumer::readers::Readers;
-use crate::client::consumer::standby::Standby;
-use crate::client::error::Error;
-use crate::client::requests::queue::TURN_MAX;
-use crate::client::requests::single::Requester;
+use crate::consumer::readers::Readers;
+use crate::consumer::standby::Standby;
 use crate::entry::PARTITIONS;
+use crate::error::Error;
+use crate::requests::queue::TURN_MAX;
+use crate::requests::single::Requester;
 
 /// The interval in which a worker asks whether another one has stored the start of a new consumer.
 const CREATION_INTERVAL: Duration = Duration::from_millis(20);

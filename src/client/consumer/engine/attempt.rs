@@ -9,18 +9,18 @@ use std::time::Duration;
 
 use super::{Deadline, Engine, Takeover};
 use crate::base::ids::Offset;
-use crate::client::consumer::advances::Advances;
-use crate::client::consumer::outputs::{Outputs, is_dead_letter_topic};
-use crate::client::consumer::partitions::{Failure, Progress};
-use crate::client::consumer::readers::Found;
-use crate::client::consumer::retry_policy::Attempts;
-use crate::client::error::Error;
-use crate::client::error::warn::warn;
-use crate::client::subscriber::{KeptEvent, StoredEvent};
-use crate::client::system::ns;
-use crate::client::table::{Opening, PlaceInAttempt};
+use crate::consumer::advances::Advances;
+use crate::consumer::outputs::{Outputs, is_dead_letter_topic};
+use crate::consumer::partitions::{Failure, Progress};
+use crate::consumer::readers::Found;
+use crate::consumer::retry_policy::Attempts;
 use crate::entry::partitions_in;
+use crate::error::Error;
+use crate::error::warn::warn;
 use crate::protocol::client::Suspects;
+use crate::subscriber::{KeptEvent, StoredEvent};
+use crate::system::ns;
+use crate::table::{Opening, PlaceInAttempt};
 
 /// A batch takes no more events once it has this many bytes.
 const BATCH_BYTES_MAX: usize = 64 << 20;

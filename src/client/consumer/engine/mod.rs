@@ -24,11 +24,11 @@ use super::retry_policy::{Policy, Search};
 use super::worker::{ChangeCounts, Worker};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
-use crate::client::error::warn::warn;
-use crate::client::requests::queue::Requests;
-use crate::client::table::State as Rows;
 use crate::entry::partitions_in;
+use crate::error::warn::warn;
 use crate::protocol::client::{ConsumerOpened, Suspects};
+use crate::requests::queue::Requests;
+use crate::table::State as Rows;
 
 /// Without outputs, positions are stored after this time.
 const STORE_INTERVAL_NS: u64 = NS_PER_S;

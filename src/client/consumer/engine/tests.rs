@@ -2,11 +2,11 @@
 
 use super::{Admission, Cause, Engine, Size, Verdict};
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::client::cluster::Cluster;
-use crate::client::consumer::outputs::Outputs;
-use crate::client::consumer::partitions::{FRONT, Progress, State};
-use crate::client::consumer::readers::Found;
-use crate::client::consumer::worker::Worker;
+use crate::cluster::Cluster;
+use crate::consumer::outputs::Outputs;
+use crate::consumer::partitions::{FRONT, Progress, State};
+use crate::consumer::readers::Found;
+use crate::consumer::worker::Worker;
 use crate::entry::Replay;
 use crate::protocol::client::{ConsumerOpened, Suspects};
 

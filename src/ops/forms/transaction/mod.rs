@@ -10,11 +10,10 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 pub use self::parse::{JSON_BYTES_MAX, parse};
-use crate::client::explain_direct_write;
+use crate::client::{Cluster, Committed, Error, Event, Timing, Transaction, explain_direct_write};
 use crate::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
-use crate::ops::import::event::id_prefix;
-use crate::ops::import::republished;
-use crate::{Cluster, Committed, Error, Event, Timing, Transaction};
+use crate::import::event::id_prefix;
+use crate::import::republished;
 
 pub struct Stored {
     pub committed: Committed,

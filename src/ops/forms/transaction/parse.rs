@@ -11,13 +11,11 @@ use serde::{Deserialize, Deserializer};
 
 use crate::base::limits::{CONDITIONS_MAX, ID_BYTES_MAX, WRITES_MAX};
 use crate::base::text::{BYTE_ORDER_MARK, as_text};
+use crate::client::{Due, DueTime, Event, Transaction};
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE};
-use crate::ops::forms::place::parse_due_time;
-use crate::ops::forms::values::parse_delay;
-use crate::ops::import::event::{
-    Value, choose_bytes, decode_attributes, explain_json_error, read_attributes,
-};
-use crate::{Due, DueTime, Event, Transaction};
+use crate::forms::place::parse_due_time;
+use crate::forms::values::parse_delay;
+use crate::import::event::{Value, choose_bytes, decode_attributes, explain_json_error, read_attributes};
 
 /// The largest transaction fits, even if JSON needs six bytes for each of its bytes.
 pub const JSON_BYTES_MAX: usize = 8 << 20;

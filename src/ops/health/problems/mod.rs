@@ -19,8 +19,9 @@ use super::tables::check_tables;
 use super::{Finding, Row, finding};
 use crate::base::document::Document;
 use crate::base::units::{duration_text, show_ns, size_text};
+use crate::client::{Error, NodeStatus};
 use crate::entry::Durability;
-use crate::{Error, NodeRole, NodeStatus};
+use crate::protocol::client::NodeRole;
 
 const HANGING_DISK: &str = "the disk finishes no writes";
 /// A disk is slow if its average flush takes this long, or half an election timeout if that is shorter.
@@ -660,4 +661,4 @@ fn explain_missing_answer(error: &Error) -> Finding {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+pub mod tests;

@@ -1,47 +1,11 @@
 //! Tests of the problems that `tercet status` names.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use super::{Problem, Row, find_problems};
-use crate::{ClusterId, Durability, Error, NodeRole, NodeStatus, PeerStatus};
-
-pub fn status(node_id: u16, role: NodeRole, counters: &[(&str, i64)]) -> NodeStatus {
-    let peer = |node_id| PeerStatus {
-        node_id,
-        is_connected: true,
-        next_index: 6,
-        match_appended: 5,
-        match_stable: 5,
-        state: "replicate",
-    };
-    let mut status = NodeStatus {
-        cluster_id: ClusterId(1),
-        formatted_id: ClusterId(1),
-        node_id,
-        role,
-        term: 1,
-        leader_id: Some(1),
-        commit_index: 5,
-        last_index: 5,
-        flushed_index: 5,
-        first_offset: None,
-        last_offset: None,
-        log_checksum_index: 5,
-        log_checksum: 7,
-        producers: 0,
-        producers_checksum: 0,
-        durability: Durability::Disk,
-        uptime: Duration::from_secs(9),
-        version: String::new(),
-        peers: (1..=3).filter(|peer| *peer != node_id).map(peer).collect(),
-        counters: Vec::new(),
-        metrics: Box::default(),
-        peer_metrics: std::collections::BTreeMap::new(),
-        texts: Vec::new(),
-    };
-    counters.iter().for_each(|(name, value)| status.add_counter(name, value.cast_unsigned()));
-    status
-}
+use crate::client::{Error, NodeStatus};
+use crate::protocol::client::NodeRole;
+use crate::sample_status::status;
 
 fn rows(nodes: Vec<NodeStatus>) -> Vec<Row> {
     nodes.into_iter().map(|status| (format!("127.0.0.1:{}", status.node_id), Ok(status))).collect()
@@ -152,11 +116,19 @@ fn refused_node_is_replaced() {
     assert!(found[0].advice.contains("`tercet member replace --servers LIST --node 2`"));
 }
 
+fn without_leader(mut status: NodeStatus) -> NodeStatus {
+    status.leader_id = None;
+    status
+}
+
 /// The notes and advices for nodes that others refuse, when no leader answers.
 fn excluded(nodes: &[(u16, i64)]) -> Vec<(String, String)> {
-    let status = |(id, unknown_to): &(u16, i64)| NodeStatus {
-        leader_id: None,
-        ..status(*id, NodeRole::Follower, &[("batcher_refused_by", 2), ("batcher_unknown_to", *unknown_to)])
+    let status = |(id, unknown_to): &(u16, i64)| {
+        without_leader(status(
+            *id,
+            NodeRole::Follower,
+            &[("batcher_refused_by", 2), ("batcher_unknown_to", *unknown_to)],
+        ))
     };
     let found = find_problems(&rows(nodes.iter().map(status).collect()));
     found.into_iter().map(|problem| (problem.note, problem.advice)).collect()
@@ -175,9 +147,12 @@ fn removed_node_is_no_lost_quorum() {
 
 #[test]
 fn refused_standby_is_no_lost_quorum() {
-    let refused = |id, is_standby| NodeStatus {
-        leader_id: None,
-        ..status(id, NodeRole::Follower, &[("batcher_refused_by", 2), ("is_standby", is_standby)])
+    let refused = |id, is_standby| {
+        without_leader(status(
+            id,
+            NodeRole::Follower,
+            &[("batcher_refused_by", 2), ("is_standby", is_standby)],
+        ))
     };
     let found = find_problems(&rows(vec![refused(1, 0), refused(2, 1)]));
     assert!(found[0].advice.contains("`tercet member replace"), "{}", found[0].advice);
@@ -208,7 +183,7 @@ fn missing_connection_is_reported_only_between_running_nodes() {
     let mut rows = rows(vec![status(1, NodeRole::Leader, &[]), status(2, NodeRole::Follower, &cut)]);
     let server = "127.0.0.1:3".parse().unwrap();
     let text = "connection refused".to_owned();
-    rows.push(("node-3:3".to_owned(), Err(Error::Unreachable { server, text })));
+    rows.push(("node-3:3".to_owned(), Err(Error::unreachable(server, text))));
     let found = find_problems(&rows);
     assert_eq!((found.len(), found[0].server.as_str()), (1, "node-3:3"));
     assert_eq!(found[0].playbook, "a-node-died.md");

@@ -9,10 +9,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tercet::NodeError;
 use tercet::base::address::Address;
 use tercet::base::ids::NodeId;
-use tercet::base::settings::{IdleStrategy, ThreadSettings};
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 use tercet::entry::Durability;
 use tercet::host::node_process::{NodeProcess, append_to, node_command};
@@ -20,7 +18,8 @@ use tercet::host::ports::free_addresses;
 use tercet::log::hard_state::HardStateFile;
 use tercet::log::layout::HARD_STATE_NAME;
 use tercet::log::{LogError, RealDisk};
-use tercet::{NodeRole, NodeStatus};
+use tercet::settings::{IdleStrategy, ThreadSettings};
+use tercet::{NodeError, NodeRole, NodeStatus};
 
 use super::error::{LabError, LabResult};
 use super::faulty_disk::{self, FLUSH_STALL, WRITE_STALL};
@@ -189,7 +188,7 @@ impl Cluster {
             }
             let seen = addresses_for(own.0, direct, network.as_ref(), plan);
             let (node, settings) = prepare(plan, dir.path(), &seen, *own, network.as_ref())?;
-            tercet::node::format(&settings).map_err(NodeError::from)?;
+            tercet::lifecycle::format(&settings).map_err(NodeError::from)?;
             nodes.push(Node { prefix: prefix(own.0), ..node });
         }
         let certificate = plan.has_tls.then(|| certificate(dir.path(), 1));

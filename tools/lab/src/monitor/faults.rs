@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use tercet::base::settings::SecuritySettings;
 use tercet::host::ports::free_addresses;
 use tercet::log::layout::ENTRIES_POSITION;
 use tercet::protocol::client::IdsChange;
+use tercet::settings::SecuritySettings;
 use tercet::{Cluster as Client, Event, Reject, StartAt, Subscriber};
 
 use super::Lab;

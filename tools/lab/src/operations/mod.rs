@@ -16,18 +16,17 @@ use tercet::base::limits::SEGMENT_BYTES_MIN;
 use tercet::config::Settings;
 use tercet::entry::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN};
 use tercet::host::comparison::Comparison;
+use tercet::lifecycle::GROUP;
 use tercet::log::{self, LogOptions, RealDisk};
 use tercet::metrics::names;
-use tercet::node::GROUP;
 use tercet::{Cluster as Client, Event, StartAt};
 
-use crate::harness::arguments;
-use crate::harness::check;
 use crate::harness::cluster::{Cluster, Plan, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
 use crate::harness::load::{Load, LoadPlan};
 use crate::harness::namespaces::{self, CLIENT_PORT, Entered, Namespaces, host_name};
+use crate::harness::{arguments, check};
 use crate::services::WITH_LEDGER;
 use crate::services::ledger::LEDGER;
 

@@ -14,9 +14,9 @@ use tercet::archive::{ARCHIVE_NAME, Archive, Archived, FileName};
 use tercet::backup::{fill_archive, gaps_before, open_archive, visit_archive, write_backup_rules};
 use tercet::base::ids::{LogIndex, Offset};
 use tercet::entry::{ArchiveRules, Erasure, FOREVER_NS, KeepRule, Keeping, LogHistory, NEVER, Span};
+use tercet::lifecycle::NodeFailure;
 use tercet::log::Disk;
 use tercet::log::layout::group_dir;
-use tercet::node::NodeFailure;
 
 /// An archive that advances less in one liveness period has no backlog, or is too slow.
 const BACKLOG_EVENTS_MIN: u64 = 10_000;

@@ -22,9 +22,9 @@ use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::NodeId;
 use tercet::base::limits::WRITES_MAX;
 use tercet::base::prng::Prng;
-use tercet::base::settings::ElectionSettings;
 use tercet::entry::{BatchLimits, Durability, PARTITIONS};
 use tercet::log::ListLimits;
+use tercet::settings::ElectionSettings;
 
 /// With these limits, the rules soon forget erasures.
 pub(super) const FEW_ERASURES: ErasureLimits =

@@ -12,8 +12,8 @@ use super::run::advance_until;
 use super::workload::Publisher;
 use tercet::backup::{Point, Until, read_options};
 use tercet::base::clock::NS_PER_MS;
+use tercet::lifecycle::NodeFailure;
 use tercet::log;
-use tercet::node::NodeFailure;
 
 /// Simulated time with faults after a restore.
 const SAFETY_NS: u64 = 1_500 * NS_PER_MS;

@@ -2,10 +2,9 @@
 //! library can't hide a defect by a retry.
 
 use tercet::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use tercet::config::Settings;
-use tercet::config::ThreadingMode;
+use tercet::config::{Settings, ThreadingMode};
+use tercet::lifecycle::RunningNode;
 use tercet::log::RealDisk;
-use tercet::node::RunningNode;
 use tercet::protocol::client::{AckKind, PublishErrorCode, Purpose};
 
 use crate::cluster::TestNode;

@@ -25,7 +25,7 @@ struct EntryLocation {
 
 /// The locations of all entries of a stopped node, in order.
 fn locations(data_dir: &Path) -> Vec<EntryLocation> {
-    let options = LogOptions::new(tercet::node::GROUP, 8 << 20).unwrap();
+    let options = LogOptions::new(tercet::lifecycle::GROUP, 8 << 20).unwrap();
     let mut sizes = Vec::new();
     let report = verify(&RealDisk, data_dir, &options, &mut |entry: &EntryView<'_>, _| {
         sizes.push(entry.bytes().len() as u64);

@@ -7,8 +7,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use tercet::base::settings::IdleStrategy;
 use tercet::config::ThreadingMode;
+use tercet::settings::IdleStrategy;
 use tercet::{Durability, Event, NodeRole, Publisher};
 use tercet_lab::harness::cluster::{Cluster, Plan, TIMEOUT};
 use tercet_lab::harness::interrupt::Interrupt;

@@ -30,44 +30,44 @@ mod sync_model;
 mod takeovers;
 mod wakes;
 
-// `src/agent/rings/ring.rs` imports `rtrb`. Here this is the model's ring.
+// `src/node/agent/rings/ring.rs` imports `rtrb`. Here this is the model's ring.
 extern crate self as rtrb;
 use ring_model::{Consumer, Producer, PushError, RingBuffer};
 
 #[allow(dead_code)]
-#[path = "../../../../src/base/clock.rs"]
+#[path = "../../../../src/core/base/clock.rs"]
 mod clock;
 #[allow(dead_code)]
-#[path = "../../../../src/agent/rings/control.rs"]
+#[path = "../../../../src/node/agent/rings/control.rs"]
 mod control;
-#[path = "../../../../src/log/disk_progress.rs"]
+#[path = "../../../../src/node/log/disk_progress.rs"]
 mod disk_progress;
 #[allow(dead_code)]
-#[path = "../../../../src/agent/rings/gauge.rs"]
+#[path = "../../../../src/node/agent/rings/gauge.rs"]
 mod gauge;
-#[path = "../../../../src/log/hold.rs"]
+#[path = "../../../../src/node/log/hold.rs"]
 mod hold;
 #[allow(dead_code)]
-#[path = "../../../../src/base/ids.rs"]
+#[path = "../../../../src/core/base/ids.rs"]
 mod ids;
-#[path = "../../../../src/agent/rings/local_flag.rs"]
+#[path = "../../../../src/node/agent/rings/local_flag.rs"]
 mod local_flag;
-#[path = "../../../../src/net/shared_memory/positions.rs"]
+#[path = "../../../../src/core/net/shared_memory/positions.rs"]
 mod positions;
 #[allow(dead_code)]
-#[path = "../../../../src/log/published.rs"]
+#[path = "../../../../src/node/log/published.rs"]
 mod published;
 #[allow(dead_code)]
-#[path = "../../../../src/agent/rings/ring.rs"]
+#[path = "../../../../src/node/agent/rings/ring.rs"]
 mod ring;
 #[allow(dead_code)]
-#[path = "../../../../src/runtime/takeover.rs"]
+#[path = "../../../../src/node/runtime/takeover.rs"]
 mod takeover;
 #[allow(dead_code)]
-#[path = "../../../../src/base/tls.rs"]
+#[path = "../../../../src/core/base/tls.rs"]
 mod tls;
 #[allow(dead_code)]
-#[path = "../../../../src/agent/rings/wake.rs"]
+#[path = "../../../../src/node/agent/rings/wake.rs"]
 mod wake;
 
 /// Replaces `crate::agent` for `takeover.rs`.

@@ -19,8 +19,8 @@ const ALONE: &str = "a single value; no other read depends on it";
 const BOUND: &str = "the index is stored after it and loaded before it, and that order is enough";
 
 const WAKE: Checked = Checked {
-    file: "src/agent/rings/wake.rs",
-    text: include_str!("../../../../src/agent/rings/wake.rs"),
+    file: "src/node/agent/rings/wake.rs",
+    text: include_str!("../../../../src/node/agent/rings/wake.rs"),
     models: &[wakes::ALL],
     unneeded: &[(
         "compare_exchange(true, false",
@@ -29,15 +29,15 @@ const WAKE: Checked = Checked {
 };
 
 const PUBLISHED: Checked = Checked {
-    file: "src/log/published.rs",
-    text: include_str!("../../../../src/log/published.rs"),
+    file: "src/node/log/published.rs",
+    text: include_str!("../../../../src/node/log/published.rs"),
     models: &[logs::ALL],
     unneeded: &[],
 };
 
 const CONTROL: Checked = Checked {
-    file: "src/agent/rings/control.rs",
-    text: include_str!("../../../../src/agent/rings/control.rs"),
+    file: "src/node/agent/rings/control.rs",
+    text: include_str!("../../../../src/node/agent/rings/control.rs"),
     models: &[logs::ALL, &[wakes::REPORT]],
     unneeded: &[
         ("draining.store", FLAG),
@@ -60,8 +60,8 @@ const CONTROL: Checked = Checked {
 };
 
 const GAUGE: Checked = Checked {
-    file: "src/agent/rings/gauge.rs",
-    text: include_str!("../../../../src/agent/rings/gauge.rs"),
+    file: "src/node/agent/rings/gauge.rs",
+    text: include_str!("../../../../src/node/agent/rings/gauge.rs"),
     models: &[small::ALL],
     unneeded: &[
         ("try_update", "a count; only its atomicity matters"),
@@ -71,15 +71,15 @@ const GAUGE: Checked = Checked {
 };
 
 const TAKEOVER: Checked = Checked {
-    file: "src/runtime/takeover.rs",
-    text: include_str!("../../../../src/runtime/takeover.rs"),
+    file: "src/node/runtime/takeover.rs",
+    text: include_str!("../../../../src/node/runtime/takeover.rs"),
     models: &[&[takeovers::HANGING]],
     unneeded: &[],
 };
 
 const POSITIONS: Checked = Checked {
-    file: "src/net/shared_memory/positions.rs",
-    text: include_str!("../../../../src/net/shared_memory/positions.rs"),
+    file: "src/core/net/shared_memory/positions.rs",
+    text: include_str!("../../../../src/core/net/shared_memory/positions.rs"),
     models: &[bells::ALL],
     unneeded: &[],
 };

@@ -40,9 +40,9 @@ use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset, StartId, Term};
 use tercet::base::prng::Prng;
 use tercet::base::tls::ClientRefusal;
 use tercet::entry::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Entry, Member};
+use tercet::lifecycle::NodeFailure;
 use tercet::log::layout::{HEADER_BYTES, HeaderFound, SegmentHeader};
 use tercet::log::{self, Identity, LogError, LogRepair, LogStore, StoredHardState};
-use tercet::node::NodeFailure;
 use tercet::raft::is_unknown_tail;
 
 /// Small, so that some writes of the thread `node` leave entries for the log writer.

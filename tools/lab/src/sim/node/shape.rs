@@ -10,11 +10,11 @@ use tercet::agent::delivery::DeliveryLimits;
 use tercet::agent::dispatcher::DispatcherLimits;
 use tercet::archive::ArchiveLimits;
 use tercet::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, Offset, Term};
-use tercet::base::settings::ElectionSettings;
 use tercet::entry::{
     BatchLimits, Configuration, Durability, Entry, Member, MemberAddresses, SealContext, encode_configuration,
 };
 use tercet::log::{ListLimits, LogOptions};
+use tercet::settings::ElectionSettings;
 
 pub const GROUP: GroupId = GroupId(0);
 pub const CLUSTER: ClusterId = ClusterId(0x7465_7263_6574);

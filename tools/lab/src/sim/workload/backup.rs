@@ -10,14 +10,11 @@ use crate::sim::node::{DATA_DIR, client_address};
 use crate::sim::report::Violation;
 use tercet::backup::{NewLog, read_options};
 use tercet::base::clock::NS_PER_MS;
-use tercet::base::ids::Incarnation;
-use tercet::base::ids::{ClusterId, EntryId, LogIndex, NodeId};
+use tercet::base::ids::{ClusterId, EntryId, Incarnation, LogIndex, NodeId};
 use tercet::base::prng::Prng;
 use tercet::entry::Entry;
-use tercet::log::Checkpoint;
-use tercet::log::Identity;
-use tercet::node::NO_NODE;
-use tercet::node::NodeFailure;
+use tercet::lifecycle::{NO_NODE, NodeFailure};
+use tercet::log::{Checkpoint, Identity};
 use tercet::protocol::client::{ClientHelloReply, ClientMessage, CopyKind, Purpose, ServerMessage};
 
 enum Step {

@@ -19,9 +19,8 @@ use std::path::Path;
 use std::sync::{Mutex, Once, PoisonError};
 
 use serde_json::{Value, json};
-use tercet::base::settings::Durability;
 use tercet::config::Settings;
-use tercet::entry::CLUSTER_VERSION_MAX;
+use tercet::entry::{CLUSTER_VERSION_MAX, Durability};
 use tercet_lab::services::WITH_LEDGER;
 
 use super::steps::{assert_retries, assert_step, assert_step_after_jump, client, read_steps, tercet};

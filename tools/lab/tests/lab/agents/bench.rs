@@ -23,7 +23,6 @@ use tercet::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, StartId,
     Term,
 };
-use tercet::base::settings::ElectionSettings;
 use tercet::entry::{
     BatchAccumulator, BatchLimits, CLUSTER_VERSION_MAX, Configuration, Durability, Entry, EventParts, Member,
     ProducerRef, SealContext, encode_configuration, encode_event, encode_noop, encode_open_producer,
@@ -34,6 +33,7 @@ use tercet::protocol::client::{ClientMessage, ServerMessage};
 use tercet::protocol::frame::{Protocol, split_frame};
 use tercet::protocol::peer::{CopyState, RepairMessage};
 use tercet::raft::{AppendOutcome, Message, Role};
+use tercet::settings::ElectionSettings;
 use tercet_lab::sim::disk::{SimDisk, SimFile};
 
 pub const CLIENT: ConnectionId = ConnectionId { slot: 3, generation: 1 };

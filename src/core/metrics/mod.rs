@@ -1,0 +1,19 @@
+//! Counters and latency measurements.
+//!
+//! - [`Counter`], [`Counters`]: named 64-bit counters. Each has one writer and its own cache line, so counting needs no
+//!   atomic read-modify-write. Any thread can read them.
+//! - [`Histogram`]: the same for times. It is small and always on.
+//! - [`LatencyRecorder`]: a more precise histogram of latencies, owned by one thread.
+//!
+//! `names` has the names of the counters that commands read.
+
+mod counters;
+mod histogram;
+#[cfg(feature = "latency")]
+mod latency;
+pub mod names;
+
+pub use counters::{ConsumerGauges, Counter, CounterKey, Counters};
+pub use histogram::{BucketCount, Histogram};
+#[cfg(feature = "latency")]
+pub use latency::{LATENCY_NS_MAX, LatencyRecorder, LatencySummary};
