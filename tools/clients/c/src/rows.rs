@@ -24,7 +24,12 @@ pub fn with_cancel<T>(
     Event::with_cancel(topic.text().ok_or_else(bad_text)?, data(name)?, send)?
 }
 
-pub fn read_put<'a>(table: &'a Bytes, key: &'a Bytes, value: &'a Bytes, expiry: Option<DueTime>) -> Result<Write<'a>, Error> {
+pub fn read_put<'a>(
+    table: &'a Bytes,
+    key: &'a Bytes,
+    value: &'a Bytes,
+    expiry: Option<DueTime>,
+) -> Result<Write<'a>, Error> {
     Ok(Write::Put { table: table.text().ok_or_else(bad_text)?, key: data(key)?, value: data(value)?, expiry })
 }
 

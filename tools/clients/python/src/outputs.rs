@@ -84,8 +84,8 @@ impl Outputs {
     }
 
     fn write(&self, write: Write<'_>) -> PyResult<()> {
-self.with(|outputs| outputs.write(write)).map_err(to_exception)
-}
+        self.with(|outputs| outputs.write(write)).map_err(to_exception)
+    }
 
     fn with<T>(&self, work: impl FnOnce(&mut client::Outputs) -> Result<T, Error>) -> Result<T, Error> {
         let result = match &self.0 {
@@ -119,8 +119,7 @@ impl Outputs {
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {
         let options = Options { attributes, priority, timestamp_ns };
-        options
-            .with_event(topic, &body, |event| self.write(Write::Send(event, Timing::Now)))
+        options.with_event(topic, &body, |event| self.write(Write::Send(event, Timing::Now)))
     }
 
     /// The value of a key in the consumer's `state`, or `None`. It includes all earlier puts, but not those of
@@ -148,27 +147,25 @@ impl Outputs {
     ) -> PyResult<()> {
         let options = Options { attributes, priority, timestamp_ns };
         let due = due_of(after, at, name)?;
-        options.with_event(topic, &body, |event| {
-            self.write(Write::Send(event, Timing::Later(&due)))
-        })
+        options.with_event(topic, &body, |event| self.write(Write::Send(event, Timing::Later(&due))))
     }
 
     /// Cancels the timer with this name. It may have fired after the event that the program handles, so the
     /// handler of the delayed event must check its state.
     fn cancel(&self, topic: &str, name: Data<'_>) -> PyResult<()> {
-self.write(Write::Cancel { topic, name: &name.0 })
-}
+        self.write(Write::Cancel { topic, name: &name.0 })
+    }
 
     /// Adds an event that puts a row into a table. `expire` is as for `Table.put`, and not for the `state`.
     #[pyo3(signature = (table, key, value, *, expire=None))]
     fn put(&self, table: &str, key: Data<'_>, value: Data<'_>, expire: Option<Expiry>) -> PyResult<()> {
-self.write(Write::Put { table, key: &key.0, value: &value.0, expiry: expire.map(|expire| expire.0) })
-}
+        self.write(Write::Put { table, key: &key.0, value: &value.0, expiry: expire.map(|expire| expire.0) })
+    }
 
     /// Adds an event that deletes a row.
     fn delete(&self, table: &str, key: Data<'_>) -> PyResult<()> {
-self.write(Write::Delete { table, key: &key.0 })
-}
+        self.write(Write::Delete { table, key: &key.0 })
+    }
 
     /// For `_failed_calls.py`.
     fn _note_failed_call(&self, error: Bound<'_, PyAny>) {

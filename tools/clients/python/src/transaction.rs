@@ -127,8 +127,13 @@ impl Transaction {
     /// Puts a row into a table. `expire` is as for `Table.put`.
     #[pyo3(signature = (table, key, value, *, expire=None))]
     fn put(&mut self, table: &str, key: Data<'_>, value: Data<'_>, expire: Option<Expiry>) {
-self.transaction.write(Write::Put { table, key: &key.0, value: &value.0, expiry: expire.map(|expire| expire.0) });
-}
+        self.transaction.write(Write::Put {
+            table,
+            key: &key.0,
+            value: &value.0,
+            expiry: expire.map(|expire| expire.0),
+        });
+    }
 
     /// Deletes a row. It is no error if the key has no row.
     fn delete(&mut self, table: &str, key: Data<'_>) {
