@@ -198,8 +198,8 @@ impl Timing<'_> {
                 "a row can't be delayed; delay an event whose consumer writes the row".to_owned(),
             ));
         }
-        let mark = RowChange::new(&table, &[], Some(&[])).mark();
-        let own = [(KEY_ATTRIBUTE, &name[..]), (ROW_ATTRIBUTE, mark.as_bytes()), time];
+        let label = RowChange::new(&table, &[], Some(&[])).label();
+        let own = [(KEY_ATTRIBUTE, &name[..]), (ROW_ATTRIBUTE, label.as_bytes()), time];
         let attributes: Vec<_> = own.into_iter().chain(given).collect();
         if attributes.len() >= ATTRIBUTES_COUNT_MAX {
             // A transaction adds attributes too, so a fixed limit would be wrong there.

@@ -421,7 +421,7 @@ impl Outputs {
     }
 
     /// Publishes the event itself, because its handler has failed. If its attributes don't fit, the largest ones are left out, and
-    /// the mark of a row and the key last. Returns the text of the error, which then says so.
+    /// the label of a row and the key last. Returns the text of the error, which then says so.
     #[doc(hidden)]
     pub fn send_dead_letter(
         &mut self,

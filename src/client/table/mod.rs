@@ -130,8 +130,8 @@ pub(super) fn check_key(key: &[u8]) -> Result<(), Error> {
 
 /// Passes the event of a change to `send`.
 pub(super) fn send_change<T>(change: RowChange<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
-    let mark = change.mark();
-    let attributes = [(KEY_ATTRIBUTE, change.key), (ROW_ATTRIBUTE, mark.as_bytes())];
+    let label = change.label();
+    let attributes = [(KEY_ATTRIBUTE, change.key), (ROW_ATTRIBUTE, label.as_bytes())];
     send(Event::new(change.table, change.value.unwrap_or_default()).with_attributes(&attributes))
 }
 

@@ -48,7 +48,7 @@ pub struct Watcher {
     /// The initial rows that `next` has not returned yet.
     rows: std::vec::IntoIter<Row>,
     /// The offset for [`Change::CaughtUp`], until that is returned.
-    mark: Option<Offset>,
+    caught_up: Option<Offset>,
     prefix: Vec<u8>,
     log: Subscriber,
     was_expiry: bool,
@@ -195,9 +195,9 @@ impl Table {
     pub fn watch(&mut self, prefix: impl AsRef<[u8]>) -> Result<Watcher, Error> {
         let (pages, log) = self.collect(prefix.as_ref(), true)?;
         let rows = pages.rows.into_iter();
-        let mark = Some(pages.last_applied);
+        let caught_up = Some(pages.last_applied);
         let prefix = prefix.as_ref().to_vec();
-        Ok(Watcher { rows, mark, prefix, log: log.expect("it was requested"), was_expiry: false })
+        Ok(Watcher { rows, caught_up, prefix, log: log.expect("it was requested"), was_expiry: false })
     }
 
     /// The rows at the offset of their last page. The subscriber continues there.
@@ -260,7 +260,7 @@ impl Watcher {
         if let Some(row) = self.rows.next() {
             return Ok(Some(Change::Put(row)));
         }
-        if let Some(Offset(offset)) = self.mark.take() {
+        if let Some(Offset(offset)) = self.caught_up.take() {
             // This frees the memory of the initial rows.
             self.rows = Vec::new().into_iter();
             return Ok(Some(Change::CaughtUp { offset }));
@@ -298,7 +298,7 @@ impl Client for Watcher {}
 
 impl Wait for Watcher {
     fn prepare_wait(&mut self) -> Duration {
-        if self.mark.is_some() { Duration::ZERO } else { self.log.prepare_wait() }
+        if self.caught_up.is_some() { Duration::ZERO } else { self.log.prepare_wait() }
     }
 
     fn finish_wait(&mut self) {

@@ -2,7 +2,7 @@
 //!
 //! A put or a delete is an ordinary event: its topic is the table, its attribute `key` is the key, and its body is the value.
 //! [`ROW_ATTRIBUTE`] marks it. A plain flag would not do, because a copy of the event in another topic would change a table too.
-//! So the mark contains the topic. This file only reads events; the module `tables` has the rows.
+//! So the label contains the topic. This file only reads events; the module `tables` has the rows.
 
 use super::event::EventView;
 use super::partition::KEY_ATTRIBUTE;
@@ -74,12 +74,12 @@ impl<'a> RowChange<'a> {
         attributes: impl IntoIterator<Item = (&'a str, &'a [u8])>,
         body: &'a [u8],
     ) -> Option<Self> {
-        let mut mark = None;
+        let mut label = None;
         let mut key = None;
         let mut time = None;
         for (name, value) in attributes {
             match name {
-                ROW_ATTRIBUTE => mark = mark.or(Some(value)),
+                ROW_ATTRIBUTE => label = label.or(Some(value)),
                 KEY_ATTRIBUTE => key = key.or(Some(value)),
                 AFTER_ATTRIBUTE => time = time.or(Some(TimeAttribute { clock: DueClock::Log, value })),
                 AT_ATTRIBUTE => time = time.or(Some(TimeAttribute { clock: DueClock::Unix, value })),
@@ -87,7 +87,7 @@ impl<'a> RowChange<'a> {
                 _ => {}
             }
         }
-        let value = match mark?.strip_suffix(topic.as_bytes())? {
+        let value = match label?.strip_suffix(topic.as_bytes())? {
             b"put " => Some(body),
             b"delete " => None,
             _ => return None,
@@ -96,7 +96,7 @@ impl<'a> RowChange<'a> {
     }
 
     /// The value of its attribute [`ROW_ATTRIBUTE`].
-    pub fn mark(&self) -> String {
+    pub fn label(&self) -> String {
         [if self.value.is_some() { "put " } else { "delete " }, self.table].concat()
     }
 }

@@ -147,7 +147,7 @@ impl EventView<'_> {
 
 /// The key by which an event in a table of timers is erased: that of the delayed event, or else the name of the timer.
 pub fn key_of_timer(of_row: AttributesView<'_>) -> Option<&[u8]> {
-    if of_row.get(ROW_ATTRIBUTE).is_some_and(|mark| mark.starts_with(b"delete ")) {
+    if of_row.get(ROW_ATTRIBUTE).is_some_and(|label| label.starts_with(b"delete ")) {
         return of_row.get(KEY_ATTRIBUTE);
     }
     let of_event = delayed_attributes(of_row).into_iter().find(|(name, _)| *name == KEY_ATTRIBUTE);
@@ -196,8 +196,8 @@ mod tests {
     #[test]
     fn time_counts_only_for_its_writer() {
         let time = RowTime { clock: DueClock::Unix, ns: 7 };
-        let find = |mark: &str, value: &str, producer| {
-            let attributes = [("tercet.row", mark.as_bytes()), ("tercet.at", value.as_bytes())];
+        let find = |label: &str, value: &str, producer| {
+            let attributes = [("tercet.row", label.as_bytes()), ("tercet.at", value.as_bytes())];
             RowChange::find("t", attributes, b"").unwrap().time_of(producer)
         };
         // Stored rows depend on this value. It is that of Python's `zlib.crc32`.

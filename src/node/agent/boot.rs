@@ -430,7 +430,7 @@ fn build_batcher_start(
             .ok_or("the log does not begin with a configuration")?,
         log_start,
         needs_checkpoint: log_start > recovered.log_start || recovered.lacks_checkpoint_copy,
-        marks: recovered.segment_starts,
+        boundaries: recovered.segment_starts,
         producers: rebuild.producers,
         // Where the log reaches the checkpoint, recovery has already compared the two.
         ahead: rebuild.ahead.filter(|ahead| ahead.index > rebuild.applied.index),

@@ -56,7 +56,7 @@ pub fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> Result<
         let age = if old_age_ns == FOREVER_NS { "ever".to_owned() } else { days_text(old_age_ns) };
         return Err(format!("'{pattern}' is kept for {age}, so this deletes events; to do that, add --yes"));
     }
-    // A requested age must not look like the mark of a remnant.
+    // A requested age must not look like that of a remnant.
     let own_age_ns = age_ns.max(REMNANT_NS + 1);
     let applied_age_ns = next.effective_age_ns(pattern);
     match find_rule(next, pattern) {

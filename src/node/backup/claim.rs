@@ -132,6 +132,10 @@ pub(super) fn delete_garbage(
     last_run: u64,
     keys: &mut BTreeSet<String>,
 ) -> Result<(), StoreError> {
+    assert!(
+        last_run <= manifest.header.run,
+        "only the manifest of the same or a later run proves that an object is garbage"
+    );
     let used = manifest.list_keys();
     let is_deletable =
         |key: &String| parse_run(key).is_some_and(|run| run <= last_run) || manifest.adopted.contains(key);

@@ -190,6 +190,7 @@ fn copy_entries<D: Disk + Clone>(
     }
     let mut copy = copy.ok_or_else(|| NodeFailure::Unusable("the log is empty".to_owned()))?;
     copy.append(plan.first_entry.clone())?;
+    assert!(is_complete, "the new cluster's first entry continues only the log up to the point");
     Ok(copy)
 }
 

@@ -37,10 +37,10 @@ struct InFlight {
     bytes: u64,
 }
 
-/// A *mark* records the peer's progress when `round` was the newest heartbeat round. A reply to a later round shows what has happened
+/// A *baseline* records the peer's progress when `round` was the newest heartbeat round. A reply to a later round shows what has happened
 /// since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
-struct Mark {
+struct Baseline {
     round: u64,
     matched: LogIndex,
     /// The last entry that was sent by then. Zero while probing, because no entries are in flight.
@@ -66,7 +66,7 @@ pub struct Progress {
     probe_round: Option<u64>,
     round_acked: u64,
     /// Detects lost entries and restarts of the peer without a timer; see [`Self::note_round`].
-    mark: Mark,
+    baseline: Baseline,
     /// The peer needs entries that retention has deleted here, and no checkpoint was sent since that was found.
     needs_checkpoint: bool,
     /// Whether the peer has answered since the last quorum check.
@@ -88,7 +88,7 @@ impl Progress {
             in_flight_bytes: 0,
             probe_round: None,
             round_acked: 0,
-            mark: Mark::default(),
+            baseline: Baseline::default(),
             needs_checkpoint: false,
             contacted: false,
             silent_checks: 0,
@@ -236,7 +236,7 @@ impl Progress {
         self.matched = LogIndex::ZERO;
         self.needs_checkpoint = false;
         self.probe_from(guess);
-        self.mark = Mark { round: self.mark.round, ..Mark::default() };
+        self.baseline = Baseline { round: self.baseline.round, ..Baseline::default() };
     }
 
     /// Notes a reply to heartbeat round `round` from a peer whose log agrees with the leader's up to `matched`. `current` is the
@@ -248,14 +248,14 @@ impl Progress {
         }
         self.round_acked = round;
         self.contacted = true;
-        // This heartbeat was sent before the mark was set, so the reply can't be compared with the mark.
-        if round <= self.mark.round {
+        // This heartbeat was sent before the baseline was set, so the reply can't be compared with the baseline.
+        if round <= self.baseline.round {
             return true;
         }
-        // This heartbeat was sent after the mark was set. A peer with a lower `matched` than at the mark has restarted. If
-        // none of the entries in flight at the mark has arrived, they are lost. Safety does not depend on this guess.
-        let has_restarted = matched < self.mark.matched;
-        let has_lost_entries = matched <= self.mark.matched && matched < self.mark.sent_last;
+        // This heartbeat was sent after the baseline was set. A peer with a lower `matched` than at the baseline has restarted. If
+        // none of the entries in flight at the baseline has arrived, they are lost. Safety does not depend on this guess.
+        let has_restarted = matched < self.baseline.matched;
+        let has_lost_entries = matched <= self.baseline.matched && matched < self.baseline.sent_last;
         if has_restarted {
             self.note_reconnected();
         } else if has_lost_entries && self.state == ProgressState::Replicate {
@@ -264,9 +264,10 @@ impl Progress {
             // The peer has answered a later heartbeat, but not the probe. Allow another probe.
             self.probe_round = None;
         }
-        self.mark = Mark { round: current, matched: self.matched.max(matched), sent_last: self.next.prev() };
+        self.baseline =
+            Baseline { round: current, matched: self.matched.max(matched), sent_last: self.next.prev() };
         if self.state == ProgressState::Probe {
-            self.mark.sent_last = LogIndex::ZERO;
+            self.baseline.sent_last = LogIndex::ZERO;
         }
         true
     }

@@ -64,12 +64,12 @@ impl<'a> Found<'a> {
     /// The delete of the row, and its delayed event.
     pub fn encode_events(self, body: &[u8], timestamp_unix_ns: u64) -> Vec<u8> {
         let topic = str::from_utf8(&self.row.table).expect("a table has the name of a topic");
-        // A change without a value is a delete. `mark` is the value of the attribute that says so.
-        let mark = RowChange::new(topic, &[], None).mark();
+        // A change without a value is a delete. `label` is the value of the attribute that says so.
+        let label = RowChange::new(topic, &[], None).label();
         let offset = self.offset.to_string();
         let attributes = &[
             (KEY_ATTRIBUTE, self.row.key.borrow()),
-            (ROW_ATTRIBUTE, mark.as_bytes()),
+            (ROW_ATTRIBUTE, label.as_bytes()),
             (EXPIRED_ATTRIBUTE, offset.as_bytes()),
         ];
         let delete = EventParts {

@@ -509,9 +509,9 @@ mod tests {
 
     /// Calls `then` with the put or delete of the producer `p`.
     fn with_event<T>(row: RowChange<'_>, time: Option<RowTime>, then: impl FnOnce(&EventView<'_>) -> T) -> T {
-        let mark = row.mark();
+        let label = row.label();
         let time = time.map(|time| (time.clock.attribute(), time.to_value("p")));
-        let mut attributes = vec![("key", row.key), ("tercet.row", mark.as_bytes())];
+        let mut attributes = vec![("key", row.key), ("tercet.row", label.as_bytes())];
         attributes.extend(time.iter().map(|(name, value)| (*name, value.as_bytes())));
         let topic = row.table;
         let attributes = &attributes[..];

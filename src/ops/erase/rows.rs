@@ -53,6 +53,8 @@ impl Rows {
                 .filter(|timer| is_erased(Some(timer.key.as_ref().unwrap_or(&timer.name)), timer.offset));
             found.timers.extend(timers.map(|timer| Version { key: timer.name, offset: timer.offset }));
         }
+        let is_older = |version: &Version| version.offset < before.0;
+        assert!(found.rows.iter().chain(&found.timers).all(is_older), "an erasure deletes no later row");
         Ok(found)
     }
 
@@ -62,6 +64,10 @@ impl Rows {
 
     /// A row can belong to a consumer's state, so the deletes are corrections.
     pub(super) fn delete(&self, cluster: &Cluster, target: Target<'_>) -> Result<(), Error> {
+        assert!(
+            self.timers.is_empty() || target.timer_table().is_some(),
+            "timers are deleted only in their own table"
+        );
         let timer_table = target.timer_table().unwrap_or_default();
         for (name, versions) in [(target.topic, &self.rows), (&timer_table, &self.timers)] {
             if versions.is_empty() {

@@ -310,9 +310,9 @@ impl<'a> InputEvent<'a> {
     /// Makes the event a put into the table that its topic names. Also removes the attribute that marks it as a retried dead letter.
     fn mark_as_put(&mut self) {
         // The attribute's value is `put TABLE`. It depends on neither the key nor the value of the row, so both are empty here.
-        let mark = RowChange::new(&self.topic, &[], Some(&[])).mark();
+        let label = RowChange::new(&self.topic, &[], Some(&[])).label();
         self.attributes.retain(|(name, _)| name != DEAD_LETTER_ATTRIBUTE);
-        self.set(ROW_ATTRIBUTE, mark);
+        self.set(ROW_ATTRIBUTE, label);
     }
 
     /// With `is_forced`, the row may change the state of a consumer.

@@ -136,6 +136,8 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
                 None => wanted.push(letter),
             }
         }
+        let is_open = |letter: &&Letter| record.value_of(letter).is_none_or(|value| value == DOUBTFUL);
+        assert!(wanted.iter().all(is_open), "no letter is published twice");
         retried.warnings.extend(describe_incomplete(&wanted));
         publish_all(cluster, &publisher, &letters, &wanted, &record, &mut retried)
     });

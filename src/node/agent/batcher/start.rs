@@ -50,7 +50,7 @@ pub struct BatcherStart {
     /// The node writes a checkpoint right after its start; see `Retention::recover`.
     pub needs_checkpoint: bool,
     /// Where the segments after the first one begin.
-    pub marks: Vec<SegmentStart>,
+    pub boundaries: Vec<SegmentStart>,
     pub hard_state: StoredHardState,
     /// The producers' table as of `applied`, or of `ahead`.
     pub producers: Producers,
@@ -128,7 +128,7 @@ impl<C: Clock> Batcher<C> {
             next_due_ns: None,
             window_ends: VecDeque::new(),
             write_times: start.write_times,
-            retention: Retention::new(Boundaries::new(start.log_start, start.marks), &committed),
+            retention: Retention::new(Boundaries::new(start.log_start, start.boundaries), &committed),
             list_copies: Default::default(),
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),
             leader_watch: LeaderWatch::default(),

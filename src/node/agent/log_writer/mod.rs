@@ -674,7 +674,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
     fn send_reports(&mut self) -> usize {
         self.store
             .take_segment_starts()
-            .for_each(|mark| self.event_backlog.push(LogEvent::SegmentStarted(mark)));
+            .for_each(|start| self.event_backlog.push(LogEvent::SegmentStarted(start)));
         if self.reserve_refusal != self.store.reserve_refusal() {
             self.reserve_refusal = self.store.reserve_refusal();
             self.event_backlog.push(LogEvent::ReserveRefusal(self.reserve_refusal));

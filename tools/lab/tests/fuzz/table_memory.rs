@@ -12,9 +12,9 @@ const CONSTANT_BYTES: isize = 8 << 10;
 
 fn set_timer(tables: &mut Tables, row: RowChange<'_>, number: u64) {
     let topic = &format!("tercet.later.{}", row.table);
-    let mark = RowChange::new(topic, row.key, row.value).mark();
+    let label = RowChange::new(topic, row.key, row.value).label();
     let time = RowTime { clock: DueClock::Log, ns: number }.to_value("p");
-    let attributes = &[("key", row.key), ("tercet.row", mark.as_bytes()), ("tercet.after", time.as_bytes())];
+    let attributes = &[("key", row.key), ("tercet.row", label.as_bytes()), ("tercet.after", time.as_bytes())];
     let body = row.value.unwrap_or_default();
     let mut bytes = Vec::new();
     let parts =

@@ -52,10 +52,10 @@ pub fn seed(has_times: bool) -> Vec<u8> {
     let rows = [(b"a", Some(DueClock::Log)), (b"b", Some(DueClock::Unix)), (b"c", None)];
     let rows = TABLES.into_iter().flat_map(|topic| rows.map(|(key, clock)| (topic, key, clock)));
     for (offset, (topic, key, clock)) in (1..).zip(rows) {
-        let mark = RowChange::new(topic, key, Some(b"")).mark();
+        let label = RowChange::new(topic, key, Some(b"")).label();
         let time = clock.filter(|_| has_times).map(|clock| RowTime { clock, ns: offset });
         let time = time.map(|time| (time.clock.attribute(), time.to_value("p")));
-        let mut attributes = vec![("key", &key[..]), ("tercet.row", mark.as_bytes())];
+        let mut attributes = vec![("key", &key[..]), ("tercet.row", label.as_bytes())];
         attributes.extend(time.iter().map(|(name, value)| (*name, value.as_bytes())));
         let sequence = Sequence(offset);
         let attributes = &attributes;

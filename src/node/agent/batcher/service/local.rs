@@ -53,8 +53,8 @@ pub(super) struct LocalService {
     /// The service has an entry that it should apply at once.
     needs_wake: bool,
     /// For tables: the index of one entry after each `entries_bytes` of the log, the newest first. If the tables haven't applied the oldest
-    /// of `BACKLOG_FACTOR` marks, they refuse puts.
-    backlog_marks: VecDeque<LogIndex>,
+    /// of `BACKLOG_FACTOR` samples, they refuse puts.
+    backlog_samples: VecDeque<LogIndex>,
     bytes_since_mark: u64,
     /// The assignment that the service has got last.
     assignment: Option<ServiceAssignment>,
@@ -118,7 +118,7 @@ impl LocalService {
         Self {
             kind,
             needs_wake: false,
-            backlog_marks: VecDeque::new(),
+            backlog_samples: VecDeque::new(),
             bytes_since_mark: 0,
             name,
             version,
@@ -172,8 +172,8 @@ impl LocalService {
         if self.kind == ServiceKind::Tables && part.is_none() {
             self.bytes_since_mark += bytes;
             if self.bytes_since_mark >= bytes_max {
-                self.backlog_marks.truncate(BACKLOG_FACTOR - 1);
-                self.backlog_marks.push_front(entry.index());
+                self.backlog_samples.truncate(BACKLOG_FACTOR - 1);
+                self.backlog_samples.push_front(entry.index());
                 self.bytes_since_mark = 0;
             }
         }
@@ -389,7 +389,7 @@ impl Services {
         let is_new = view.stored()?.saved.first_part == LogIndex::ZERO && !view.lacks_state();
         let is_behind = (phase != Phase::Running && !is_new)
             || !local.is_ready
-            || local.backlog_marks.get(BACKLOG_FACTOR - 1).is_some_and(|oldest| next_index <= *oldest);
+            || local.backlog_samples.get(BACKLOG_FACTOR - 1).is_some_and(|oldest| next_index <= *oldest);
         let node = view.cx.settings.node_id;
         let (code, text) = match () {
             () if local.problem.is_some() => {
