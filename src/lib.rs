@@ -41,8 +41,8 @@
 //! # Ok::<(), tercet::Error>(())
 //! ```
 //!
-//! All types are `Send`, and no call needs an async runtime. What you `send` leaves by itself; only a publisher with such events has
-//! a thread. A forked child must open its own clients. With `default-features = false` the crate is only this
+//! All types are `Send`, and no call needs an async runtime. What you `send` leaves by itself. Publishers, consumers and locks
+//! can each have a thread. A forked child must open its own clients. With `default-features = false` the crate is only this
 //! client. The feature `node` adds [nodes in your own process](Node), and `cli` the command `tercet`.
 
 pub use tercet_client::{
