@@ -17,7 +17,7 @@ jobs:
       options: --privileged --init
     timeout-minutes: 360
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The part `released` needs the commit of the last release.
           fetch-depth: 0
