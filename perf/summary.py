@@ -14,6 +14,12 @@ from pages import CHART, MEASUREMENTS, MISSED, README, RESULTS_PAGE, Series, hea
 # The end of the title of a row in which Tercet waits for the reply of a service.
 REPLY = ", to the reply"
 
+README_CASES = [
+    "65,000 events/s, with a flush",
+    "maximum rate of a new log, with a flush",
+    "one event in flight, no flush",
+]
+
 
 @dataclass(frozen=True)
 class Headline:
@@ -92,7 +98,7 @@ def format_headlines(headlines: Sequence[Headline], names_commit: bool) -> Itera
         origin = f"{line.series.processor}, {line.series.build}"
         origin += f", commit {line.series.commit}" if names_commit else ""
         yield row(line.case, line.cores, line.own, line.others, origin)
-    if "--lock-cache" in Series("all-features").text:
+    if names_commit and "--lock-cache" in Series("all-features").text:
         yield (
             "\nIn this table's runs at 65,000 events/s, the nodes reused the files of expired log segments, "
             "which is faster than creating files. We kept these files in the page cache, "
@@ -141,7 +147,8 @@ def copy_details() -> None:
 def write_summaries() -> None:
     headlines = [*list_three_node_latencies(), read_maximum(), *list_one_node_latencies()]
     write_section(RESULTS_PAGE, "headlines", format_headlines(headlines, names_commit=True))
-    write_section(README, "headlines", [*format_headlines(headlines, names_commit=False), describe_failover()])
+    short = format_headlines([line for line in headlines if line.case in README_CASES], names_commit=False)
+    write_section(README, "headlines", [*short, describe_failover()])
     CHART.write_text(draw(list(list_chart_rows(headlines))))
     copy_details()
 

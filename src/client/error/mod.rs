@@ -276,7 +276,7 @@ pub enum Error {
         /// The limit.
         limit: usize,
     },
-    /// A topic, a filter, an attribute or the name of a producer is not allowed.
+    /// An argument is not allowed, such as a topic, a filter, a key, or a transaction with rows from before a restore.
     #[error("{0}")]
     BadName(String),
     /// The event's sequence is too high: the cluster lacks events before it.

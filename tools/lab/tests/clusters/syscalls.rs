@@ -1,5 +1,6 @@
-//! Counts the system calls and the sleeps of each node for one entry, and checks the takeover that saves some of them. Both
-//! hardly depend on the machine, but on its load. So `.ci/deep` runs these tests alone.
+//! Counts the system calls and the sleeps of each node for one entry, and checks the takeover that saves some of them.
+//!
+//! Other load on the machine adds polls and sleeps, but removes none. So the lowest count of several rounds decides.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,7 +17,8 @@ use tercet_lab::harness::interrupt::Interrupt;
 use crate::needs::{Skip, require, skip};
 
 /// Each event is published after the acknowledgement of the one before, so it has its own entry.
-const EVENTS: u32 = 500;
+const EVENTS: u32 = 100;
+const ROUNDS_MAX: usize = 50;
 /// Calls and sleeps for each entry when this was changed last. The test accepts 10 % more. `perf/syscalls --rate 1000` shows them.
 const LEADER: [f64; 2] = [12.5, 3.1];
 const FOLLOWER: [f64; 2] = [5.5, 1.1];
@@ -112,25 +114,33 @@ fn entry_needs_no_more_system_calls() {
     disable_wake_up_preemption();
     let (cluster, mut publisher) = start(false);
     let statuses = cluster.settled(TIMEOUT).unwrap();
-    publish(&mut publisher, EVENTS / 10);
-    let pids = || cluster.nodes.iter().map(|node| node.pid().unwrap());
-    let counters = match pids().map(start_counter).collect::<Result<Vec<Child>, String>>() {
-        Ok(counters) => counters,
-        Err(reason) => return skip(Skip::NotPermitted, format!("system calls cannot be counted: {reason}")),
-    };
-    let before: Vec<f64> = pids().map(count_sleeps).collect();
     publish(&mut publisher, EVENTS);
-    let sleeps: Vec<f64> = pids().zip(before).map(|(pid, before)| count_sleeps(pid) - before).collect();
-    for ((status, counter), sleeps) in statuses.iter().zip(counters).zip(sleeps) {
-        let counts = [read_counter(counter), sleeps].map(|count| count / f64::from(EVENTS));
-        let stored = if status.role == NodeRole::Leader { LEADER } else { FOLLOWER };
-        let found = format!("{:?}: {counts:.1?} system calls and sleeps for each entry", status.role);
-        println!("{found}");
-        assert!(
-            counts.iter().zip(stored).all(|(count, stored)| *count <= 1.1 * stored),
-            "{found}, not {stored:?}"
-        );
+    let stored = Vec::from_iter(statuses.iter().map(|it| if it.role == NodeRole::Leader { LEADER } else { FOLLOWER }));
+    let mut lowest = vec![[f64::MAX; 2]; stored.len()];
+    for _ in 0..ROUNDS_MAX {
+        let counts = match count_round(&cluster, &mut publisher) {
+            Ok(counts) => counts,
+            Err(reason) => return skip(Skip::NotPermitted, format!("system calls cannot be counted: {reason}")),
+        };
+        for (lowest, count) in lowest.as_flattened_mut().iter_mut().zip(counts.as_flattened()) {
+            *lowest = lowest.min(*count);
+        }
+        if lowest.as_flattened().iter().zip(stored.as_flattened()).all(|(count, stored)| *count <= 1.1 * stored) {
+            return println!("{lowest:.1?} system calls and sleeps for each entry");
+        }
     }
+    panic!("{lowest:.1?} system calls and sleeps for each entry, not {stored:?}");
+}
+
+/// The system calls and the sleeps of each node for one entry.
+fn count_round(cluster: &Cluster, publisher: &mut Publisher) -> Result<Vec<[f64; 2]>, String> {
+    let pids = || cluster.nodes.iter().map(|node| node.pid().unwrap());
+    let counters = pids().map(start_counter).collect::<Result<Vec<Child>, String>>()?;
+    let before: Vec<f64> = pids().map(count_sleeps).collect();
+    publish(publisher, EVENTS);
+    let sleeps: Vec<f64> = pids().zip(before).map(|(pid, before)| count_sleeps(pid) - before).collect();
+    let for_each_entry = |(counter, sleeps)| [read_counter(counter), sleeps].map(|count| count / f64::from(EVENTS));
+    Ok(counters.into_iter().zip(sleeps).map(for_each_entry).collect())
 }
 
 #[test]
