@@ -27,7 +27,7 @@ fn sections_are_valid() {
 }
 
 #[test]
-fn failover_page_shows_the_defaults() {
-    let shown = find_block("docs/FAILOVER.md", "toml", "[election]");
+fn design_page_shows_the_defaults() {
+    let shown = find_block("docs/DESIGN.md", "toml", "[election]");
     assert_eq!(load_with(&shown).render(), load_with("").render());
 }
