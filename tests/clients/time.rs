@@ -1,4 +1,4 @@
-//! The programs of `docs/TIME.md`, with shorter times.
+//! The programs of `docs/TIME.md` and `tools/examples/timers`, with shorter times.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,13 +9,20 @@ use std::process::Command;
 use tercet::{Cluster, Event, StartAt};
 
 use crate::cluster::{LIMIT, Running, TestCluster, run, spawn_program, tercet, wait_for};
-use crate::files::code_block;
+use crate::files::{code_block, root};
 use crate::python::program;
 
-/// A program of the page, with one text replaced.
+fn read_program(name: &str) -> String {
+    if name == "report.py" {
+        return code_block("docs/TIME.md", name);
+    }
+    fs::read_to_string(root().join("tools/examples/timers").join(name)).expect("an example")
+}
+
+/// A program with one text replaced.
 fn prepare(nodes: &TestCluster, name: &str, [shown, used]: [&str; 2]) -> Command {
     let file = nodes.path(name);
-    let text = code_block("docs/TIME.md", name);
+    let text = read_program(name);
     assert!(text.contains(shown), "{name}");
     fs::write(&file, text.replace(shown, used)).expect("a writable directory");
     program(&file)
