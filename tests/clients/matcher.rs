@@ -1,4 +1,4 @@
-//! The programs of `docs/MATCHER.md`.
+//! The matcher of `docs/RECIPES.md`.
 
 use std::fs;
 use std::time::{Duration, UNIX_EPOCH};
@@ -11,7 +11,8 @@ use crate::cluster::{LIMIT, Running, TestCluster, run, spawn_program, wait_for};
 use crate::files::code_block;
 use crate::python::program;
 
-const PAGE: &str = "docs/MATCHER.md";
+const PAGE: &str = "docs/RECIPES.md";
+const MATCHER: &str = include_str!("../../tools/examples/recipes/matcher.py");
 const KEY: &[(&str, &[u8])] = &[("key", b"ACME")];
 
 struct Venue {
@@ -38,9 +39,8 @@ impl Venue {
 
     fn open(nodes: u16) -> Self {
         let nodes = TestCluster::start(nodes);
-        for name in ["matcher.py", "trade.py"] {
-            fs::write(nodes.path(name), code_block(PAGE, name)).expect("a writable directory");
-        }
+        fs::write(nodes.path("matcher.py"), MATCHER).expect("a writable directory");
+        fs::write(nodes.path("trade.py"), code_block(PAGE, "trade.py")).expect("a writable directory");
         let client = Cluster::new(&nodes.servers()).expect("addresses").with_timeout(LIMIT);
         let publisher = client.publisher("trader").expect("a leader");
         let results = client
@@ -152,8 +152,8 @@ fn orders_trade_once() {
 
 mod deep {
     use super::{
-        BATCH_EVENTS_MAX, Cluster, Event, KEY, LIMIT, PAGE, TestCluster, UNIX_EPOCH, Value, Venue,
-        code_block, fs, json, program, spawn_program, wait_for,
+        BATCH_EVENTS_MAX, Cluster, Event, KEY, LIMIT, MATCHER, TestCluster, UNIX_EPOCH, Value, Venue, fs,
+        json, program, spawn_program, wait_for,
     };
 
     /// Dies when it has computed all outputs of a buy order.
@@ -262,7 +262,7 @@ matcher.main()
         assert_eq!(venue.count_fills("buy 1 at 1 for 9999"), 1);
         let state = venue.state();
         let results = venue.nodes.read(0, "matcher.results");
-        let copy = code_block(PAGE, "matcher.py").replace(r#"NAME = "matcher""#, r#"NAME = "other""#);
+        let copy = MATCHER.replace(r#"NAME = "matcher""#, r#"NAME = "other""#);
         fs::write(venue.nodes.path("other.py"), copy).expect("a writable directory");
         let _other = venue.start("other.py");
         wait_for("the same results", || (venue.nodes.read(0, "other.results") == results).then_some(()));
@@ -279,7 +279,7 @@ matcher.main()
         nodes.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(35));
         nodes.wait_deleted(2);
         let file = nodes.path("matcher.py");
-        fs::write(&file, code_block(PAGE, "matcher.py")).expect("a writable directory");
+        fs::write(&file, MATCHER).expect("a writable directory");
         let output = spawn_program(program(&file).env("TERCET_SERVERS", nodes.servers())).wait();
         assert!(output.expect_code(1).stderr.contains("NotFound"));
     }

@@ -1,4 +1,4 @@
-//! Programs in Python: those of `docs/PYTHON.md`, and one for what the table can't show.
+//! Programs in Python: those of `docs/PYTHON.md` and `tools/examples/python`, and one for what the table can't show.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,19 @@ use tercet::{Cluster, Event, StartAt, Subscriber};
 use crate::cluster::{
     CommandOutput, LIMIT, Running, TestCluster, http_get, spawn_program, unused_address, wait_for,
 };
-use crate::files::{code_block, root};
+use crate::files::{code_block, files, root};
 use crate::install::target;
 use crate::ledger::LedgerNode;
 use crate::python::program;
 
 const PAGE: &str = "docs/PYTHON.md";
+const EXAMPLES: &str = "tools/examples/python";
+
+/// A program is either a file that the page links to, or a block of the page.
+fn read_program(name: &str) -> String {
+    let file = root().join(EXAMPLES).join(name);
+    if file.exists() { fs::read_to_string(file).expect("a text file") } else { code_block(PAGE, name) }
+}
 
 #[test]
 fn exit_during_logging_loses_no_warning() {
@@ -105,7 +112,7 @@ impl Page {
 
     fn start_with(&self, name: &str, servers: &str) -> Running {
         let file = self.dir.join(name);
-        fs::write(&file, code_block(PAGE, name)).expect("a writable directory");
+        fs::write(&file, read_program(name)).expect("a writable directory");
         let mut program: Command = program(&file);
         spawn_program(program.env("TERCET_SERVERS", servers).current_dir(&self.dir))
     }
@@ -119,7 +126,7 @@ impl Page {
 
     /// The worker answers while its consumer waits.
     fn check_gevent(&self) {
-        fs::write(self.dir.join("shop.py"), code_block(PAGE, "shop.py")).expect("a writable directory");
+        fs::write(self.dir.join("shop.py"), read_program("shop.py")).expect("a writable directory");
         let mut gunicorn = program(Path::new("-m"));
         let address = unused_address();
         gunicorn
@@ -215,5 +222,6 @@ fn programs_of_the_page_for_python_work() {
     wait_for("both alarms", || (page.count_files("alarm-") == 2).then_some(()));
     running.signal(Signal::INT);
     assert!(running.wait().stderr.ends_with("KeyboardInterrupt\n"));
-    assert_eq!(page.count_files(""), 2 + shown.matches("```python\n").count(), "each program was run");
+    let programs = shown.matches("```python\n").count() + files(&root().join(EXAMPLES), "py").len();
+    assert_eq!(page.count_files(""), 2 + programs, "each program was run");
 }

@@ -1,4 +1,4 @@
-//! The programs of `docs/REQUEST_AND_REPLY.md`, in both languages.
+//! The recipe for request and reply in `docs/RECIPES.md`, in both languages.
 //!
 //! A driver runs the recipe's caller in a process that a test can kill. Its threads take lines `ID BODY` from stdin, and repeat each
 //! request after a timeout. They append a line `ID RESULT` for each attempt to a file.
@@ -19,7 +19,7 @@ use crate::cluster::{Running, TestCluster, spawn_program, wait_for};
 use crate::files::{code_block, root};
 use crate::python::program;
 
-const PAGE: &str = "docs/REQUEST_AND_REPLY.md";
+const PAGE: &str = "docs/RECIPES.md";
 const ROLE: &str = "TERCET_TEST_ROLE";
 const TIMEOUT: &str = "Timeout";
 /// The drivers add it to each id without an expiry.
@@ -48,6 +48,11 @@ fn page_shows_the_rust_program() {
             assert!(example.contains(&trim(&code_block(PAGE, "call"))));
         }
     }
+}
+
+#[test]
+fn page_shows_the_python_program() {
+    assert!(include_str!("../../tools/examples/recipes/order.py").contains(&code_block(PAGE, "order.py")));
 }
 
 /// Like `BROKEN_DESK`.
@@ -98,7 +103,8 @@ fn drive(cluster: &Cluster) {
 
 fn write_programs(nodes: &TestCluster) {
     for name in ["desk.py", "caller.py", "order.py"] {
-        fs::write(nodes.path(name), code_block(PAGE, name)).expect("a writable directory");
+        let example = root().join("tools/examples/recipes").join(name);
+        fs::copy(example, nodes.path(name)).expect("a writable directory");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The programs of `docs/C_AND_CPP.md` can be built as the page says, and do what it says.
+//! The programs of `docs/C_AND_CPP.md` and `tools/examples/c` can be built as the page says, and do what it says.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -18,9 +18,11 @@ fn block(name: &str) -> String {
     code_block("docs/C_AND_CPP.md", name)
 }
 
-/// Builds a program of the page.
+/// Builds a program of the page, or a file that the page links to.
 fn compile(installed: &Path, dir: &Path, file: &str) -> PathBuf {
-    compile_text(installed, dir, file, &block(file))
+    let example = root().join("tools/examples/c").join(file);
+    let text = if example.exists() { fs::read_to_string(example).expect("a text file") } else { block(file) };
+    compile_text(installed, dir, file, &text)
 }
 
 /// Builds a program with pkg-config.

@@ -195,14 +195,15 @@ fn order_book() {
 
 #[test]
 fn request_and_reply() {
-    const PAGE: &str = "docs/REQUEST_AND_REPLY.md";
     let cluster = TestCluster::start(1);
-    let mut terminal = Terminal::open(PAGE, &cluster);
+    let mut terminal = Terminal::open("docs/RECIPES.md", &cluster);
     terminal.use_built_examples();
     let python = crate::python::program("desk.py".as_ref());
     terminal.replace("python ", format!("{} ", python.get_program().display()));
     for name in ["desk.py", "caller.py", "order.py"] {
-        terminal.write(name, &code_block(PAGE, name).replace("timeout=5", "timeout=50"));
+        let example = root().join("tools/examples/recipes").join(name);
+        let program = std::fs::read_to_string(example).expect("a file");
+        terminal.write(name, &program.replace("timeout=5", "timeout=50"));
     }
     let desk = terminal.start("desk.py");
     terminal.run("id=");

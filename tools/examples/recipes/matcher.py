@@ -1,59 +1,5 @@
-# A consumer as a matching engine
+"""A consumer that matches limit orders by price, and then by time. `docs/RECIPES.md` explains it."""
 
-This recipe matches limit orders by price, and then by time. The order book is the [state](TABLES.md#state-of-consumers) of a consumer. The cluster writes an order's fills, the changes of the book and the consumer's position together. So a crash loses no fill, and doubles none.
-
-## Try it
-
-Start a [local cluster](../README.md#five-minutes), set `TERCET_SERVERS`, and start [matcher.py](#the-program). Then run this [Python](PYTHON.md) program. Its first order sells 5 shares at a price of 101, and is valid for 600 seconds.
-
-<!-- trade.py -->
-```python
-import tercet
-
-cluster = tercet.Cluster()
-results = cluster.subscribe("matcher.results", start="latest")
-with cluster.publisher() as publisher:
-    for order in ["sell 5 at 101 for 600", "buy 8 at 102 for 600"]:
-        publisher.publish("book.order", order, attributes={"key": "ACME"})
-        print(next(results).body.decode())
-```
-
-<!-- output -->
-```json
-{"order": 1, "fills": [], "open": 5}
-{"order": 6, "fills": [{"maker": 1, "price": 101, "quantity": 5}], "open": 3}
-```
-
-An order's number is its offset. The second order has the number 6, because the outputs of the first order took the offsets 2 to 5. The *maker* is the order that waited in the book.
-
-To cancel an order, publish `SIDE PRICE ORDER` to `book.cancel`, with the key `ACME`. For example, `buy 102 6` cancels the 3 open shares of order 6.
-
-The attribute `request` of a result has the offset of the event that caused it: an order, a cancel, or a fired timer. The matcher treats each stored event as a new order. If traders repeat orders after a timeout, record their ids as in [Request and reply](REQUEST_AND_REPLY.md).
-
-## Stay within 64 outputs
-
-For one event, a consumer has at most 1,024 outputs, with 1 MiB together. This matcher stays within 64. For more, see [the order book in a service](ORDER_BOOK.md). **Each put, delete, timer and cancel counts as an output.** A simple matcher needs three outputs for each maker: it sends a fill, deletes a row, and cancels a timer. An order that trades with 22 makers then needs 66 outputs. Beyond the limit, an order becomes a dead letter.
-
-This matcher follows four rules instead:
-
-1. **All fills of an order are one event.**
-2. **The book has a row for each price level,** not for each order.
-3. **The matcher cancels no timer.** When a timer fires, the handler checks whether the order is still in the book.
-4. **The matcher first computes all changes in memory.** If they exceed a limit, it refuses the order, and leaves the book unchanged.
-
-| key in the table `matcher.books` | value |
-|---|---|
-| `ACME` | the prices that have orders, and the offset of the last event |
-| `ACME\|sell\|101` | the orders at this price, the oldest first |
-
-So an order with 1,000 fills at 50 prices has 52 outputs: the result, the row `ACME`, and 50 levels. [A test](../tests/clients/matcher.rs) sends such orders while it kills matchers and leaders.
-
-## The program
-
-Start as many copies as you like. The symbol is the key of each event, so one copy at a time handles a symbol.
-
-<!-- matcher.py -->
-```python
 import json
 import re
 from typing import Any
@@ -214,26 +160,3 @@ def main() -> None:
 
 if __name__ == "__main__":
     main()
-```
-
-## Edge cases
-
-**An order over a limit.** One order can trade with up to 62 price levels. If a part of the order stays in the book, the limit is 60 levels. A level holds about 3,800 orders, including expired ones whose timers are not handled yet. A result holds about 20,000 fills. Beyond these limits, nothing trades, and the result names the reason:
-
-```json
-{"order": 316, "refused": "too many price levels; split the order"}
-```
-
-**A malformed order.** `buy 0 at 101 for 60` becomes a [dead letter](playbooks/dead-letters.md) in `matcher.dead-letter`, and has no result.
-
-**A matcher that was down.** Suppose that a sell order is valid for 60 s, and a buy order comes 90 s later. The matcher starts after both orders, so it sets the sell order's timer too late. The orders still don't trade, because `match` sees from their `written_ns` that the sell order had expired. `written_ns` is the time at which the leader wrote an event, so the nodes need [synchronized clocks](playbooks/wrong-clock.md).
-
-A cancel that comes after the order has expired gets `not_cancelled`. Only the timer removes an expired order, with a result such as `{"expired": [1]}`.
-
-**Timers of filled orders.** Each timer uses [space in the tables](TIME.md#limits) until it fires. For example, if 100 orders per second enter the book, each valid for an hour, the tables hold 360,000 timers. While the [tables are full](playbooks/tables-are-full.md), the matcher waits.
-
-**Retention.** The book outlives retention, but unread orders and results don't. If the log has [retention](RETENTION.md), keep `book.*` and `matcher.*` for longer than the longest outage. For example: `tercet topic keep 'book.*' --for 30d`.
-
-**A reset of the consumer.** After `tercet consumer reset matcher --to earliest --force`, the matcher reads old orders again, but they don't trade twice. Each book stores the offset of its last event, and rejects events with the same or a lower offset. These events become dead letters, and their first results stay valid. If you publish dead letters again with `tercet consumer retry`, the matcher rejects them too.
-
-**A cluster with an old log.** Retention may have deleted offset 1 before your first matcher starts. Then set `FIRST_OFFSET` to the end of the log, before you send the first order.
