@@ -32,3 +32,4 @@ mod states;
 mod takeovers;
 mod tidy;
 mod waiting;
+mod word_budgets;

@@ -1,4 +1,4 @@
-//! Request and reply, as in `docs/REQUEST_AND_REPLY.md`. It needs the variable `TERCET_SERVERS`.
+//! Request and reply, as in `docs/RECIPES.md`. It needs the variable `TERCET_SERVERS`.
 //!
 //! `request_reply desk` answers requests. `request_reply call ID QUANTITY` sends one, and prints its reply.
 

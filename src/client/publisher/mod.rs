@@ -83,8 +83,8 @@ use crate::base::ids::Sequence;
 /// # At the end of your program
 ///
 /// Events without an acknowledgement are lost when the process ends, unless the cluster has already written them. So call `close`,
-/// or `flush` until it succeeds. Dropping a publisher waits for only a second, and `std::process::exit` doesn't wait at all. Neither
-/// does the end of `main` if the publisher is in a `static` or belongs to another thread: Rust doesn't drop those.
+/// or `flush` until it succeeds. Dropping a publisher waits for the cluster's timeout, but at most a minute, and after an error only a
+/// second. The end of the process waits for the publisher's thread too.
 ///
 /// A program that ends with such events logs how many there are, and the first one's sequence. (If it has no `tracing` subscriber, it
 /// writes this to stderr.) But it can't say anything if a signal kills it. SIGTERM does so too, unless your program handles it.

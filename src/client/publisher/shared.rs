@@ -44,8 +44,8 @@ use crate::system::spin_until;
 /// Errors mean the same as [for a `Publisher`](super::Publisher#after-an-error). One that ends the publisher is returned by the
 /// calls of all clones.
 ///
-/// Before the program ends, call `flush` until it succeeds. Otherwise events that aren't acknowledged are lost. Only dropping the last
-/// clone waits for them, for up to a second, and that never happens if one is in a `static` or in a thread that is still running. See
+/// Before the program ends, call `flush` until it succeeds. Otherwise events that aren't acknowledged are lost. Dropping the last clone
+/// waits for them only for a limited time. See
 /// [At the end of your program](super::Publisher#at-the-end-of-your-program).
 #[derive(Clone)]
 pub struct SharedPublisher(Arc<Handle>);

@@ -69,7 +69,7 @@ pub type WriteState = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 /// # Ok::<(), tercet::NodeError>(())
 /// ```
 pub trait Service {
-    /// Handles the next event. It gets all events of all topics, except the service's own outputs.
+    /// Handles the next event. It gets the events of all topics, except the service's own outputs and internal events, such as timers.
     ///
     /// It must do the same on every node: no clock, no random numbers, no files, no iteration over a `HashMap`. For the time, use
     /// [`StoredEvent::written_unix_ns`]. After a panic, the service stops at this event, and the node continues.

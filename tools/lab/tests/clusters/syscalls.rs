@@ -115,17 +115,25 @@ fn entry_needs_no_more_system_calls() {
     let (cluster, mut publisher) = start(false);
     let statuses = cluster.settled(TIMEOUT).unwrap();
     publish(&mut publisher, EVENTS);
-    let stored = Vec::from_iter(statuses.iter().map(|it| if it.role == NodeRole::Leader { LEADER } else { FOLLOWER }));
+    let stored =
+        Vec::from_iter(statuses.iter().map(|it| if it.role == NodeRole::Leader { LEADER } else { FOLLOWER }));
     let mut lowest = vec![[f64::MAX; 2]; stored.len()];
     for _ in 0..ROUNDS_MAX {
         let counts = match count_round(&cluster, &mut publisher) {
             Ok(counts) => counts,
-            Err(reason) => return skip(Skip::NotPermitted, format!("system calls cannot be counted: {reason}")),
+            Err(reason) => {
+                return skip(Skip::NotPermitted, format!("system calls cannot be counted: {reason}"));
+            }
         };
         for (lowest, count) in lowest.as_flattened_mut().iter_mut().zip(counts.as_flattened()) {
             *lowest = lowest.min(*count);
         }
-        if lowest.as_flattened().iter().zip(stored.as_flattened()).all(|(count, stored)| *count <= 1.1 * stored) {
+        if lowest
+            .as_flattened()
+            .iter()
+            .zip(stored.as_flattened())
+            .all(|(count, stored)| *count <= 1.1 * stored)
+        {
             return println!("{lowest:.1?} system calls and sleeps for each entry");
         }
     }
@@ -139,7 +147,8 @@ fn count_round(cluster: &Cluster, publisher: &mut Publisher) -> Result<Vec<[f64;
     let before: Vec<f64> = pids().map(count_sleeps).collect();
     publish(publisher, EVENTS);
     let sleeps: Vec<f64> = pids().zip(before).map(|(pid, before)| count_sleeps(pid) - before).collect();
-    let for_each_entry = |(counter, sleeps)| [read_counter(counter), sleeps].map(|count| count / f64::from(EVENTS));
+    let for_each_entry =
+        |(counter, sleeps)| [read_counter(counter), sleeps].map(|count| count / f64::from(EVENTS));
     Ok(counters.into_iter().zip(sleeps).map(for_each_entry).collect())
 }
 
