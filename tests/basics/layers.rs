@@ -39,7 +39,7 @@ const RULES: &[(&str, &[&str])] = &[
         "service::test",
         &["stream", "log", "protocol", "archive", "tables", "agent", "backup", "service", "client"],
     ),
-    ("host", &["config", "lifecycle", "client"]),
+    ("host", &["settings", "config", "lifecycle", "service", "client"]),
     ("s3", &["log", "backup"]),
     // The crate `gateway`.
     ("kafka::wire", &[]),
