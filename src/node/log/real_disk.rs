@@ -195,6 +195,22 @@ fn allocate(file: &RealFile, position: u64, len: u64) -> Result<(), DiskError> {
     }
 }
 
+/// While another thread starts a program, the child has a copy of each descriptor. So closing the file may not release its lock.
+struct LockedFile {
+    file: File,
+    /// A forked child must not release the lock of its parent.
+    process_id: u32,
+}
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        if self.process_id == std::process::id() {
+            // After an error, closing the file releases the lock.
+            let _ = self.file.unlock();
+        }
+    }
+}
+
 impl Disk for RealDisk {
     type File = RealFile;
 
@@ -292,7 +308,7 @@ impl Disk for RealDisk {
         let begun = Instant::now();
         loop {
             match retry_on_intr(|| rustix::fs::flock(&file, operation)) {
-                Ok(()) => return Ok(Lock::new(file)),
+                Ok(()) => return Ok(Lock::new(LockedFile { file, process_id: std::process::id() })),
                 Err(Errno::WOULDBLOCK) if begun.elapsed() < LOCK_TIMEOUT => std::thread::sleep(LOCK_RETRY),
                 Err(errno) => return Err(DiskError::new("lock", path, errno.into())),
             }
@@ -333,5 +349,22 @@ impl Disk for RealDisk {
     fn random(&self) -> u64 {
         // The standard library seeds this hasher with the system's random numbers.
         RandomState::new().hash_one(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Disk, File, LockedFile, RealDisk};
+
+    #[test]
+    fn lock_ends_although_a_child_has_its_descriptor() {
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        for (process_id, is_released) in [(0, false), (std::process::id(), true)] {
+            let file = File::open(&path).unwrap();
+            file.lock().unwrap();
+            let _of_child = file.try_clone().unwrap();
+            drop(LockedFile { file, process_id });
+            assert_eq!(RealDisk.lock(&path, true).is_ok(), is_released);
+        }
     }
 }
