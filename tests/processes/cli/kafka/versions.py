@@ -7,9 +7,8 @@ import socket
 import sys
 from pathlib import Path
 
-from kafka.record.default_records import DefaultRecordBatchBuilder
-
 import kafka
+from kafka.record.default_records import DefaultRecordBatchBuilder
 
 SIZES = {"bool": 1, "int8": 1, "int16": 2, "int32": 4, "int64": 8}
 # The gateway lacks the options for these.
