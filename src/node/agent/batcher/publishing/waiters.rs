@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::programs::Crashes;
 use crate::agent::rings::commands::ConnectionId;
 use crate::base::ids::{LogIndex, Offset};
-use crate::protocol::client::{AckRun, ServerMessage};
+use crate::protocol::client::{AckKind, AckRun, ServerMessage};
 
 /// A client whose reply is due when an entry is committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +67,18 @@ impl Waiters {
         while self.slots.len() <= place {
             self.slots.push_back(self.pool.pop().unwrap_or_default());
         }
+        // A repeated transaction is answered at once, whatever the limits say. So its events must not each need a waiter.
+        if let (
+            Some(Waiter { connection: other, request: WaitingRequest::Publish(run) }),
+            WaitingRequest::Publish(next),
+        ) = (self.slots[place].last_mut(), &request)
+            && *other == connection
+            && run.kind == AckKind::Duplicate
+            && run.is_continued_by(next)
+        {
+            run.count += next.count;
+            return;
+        }
         self.slots[place].push(Waiter { connection, request });
         self.count += 1;
     }
@@ -111,12 +123,32 @@ impl Waiters {
 mod tests {
     use super::{Waiters, WaitingRequest};
     use crate::agent::rings::commands::ConnectionId;
-    use crate::base::ids::LogIndex;
+    use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence};
+    use crate::protocol::client::{AckKind, AckRun};
 
     const CONNECTION: ConnectionId = ConnectionId { slot: 0, generation: 0 };
 
     const fn open(request_id: u64) -> WaitingRequest {
         WaitingRequest::OpenProducer { request_id, crashes: super::Crashes { count: 0, event: None } }
+    }
+
+    #[test]
+    fn consecutive_duplicates_share_a_waiter() {
+        let duplicates = |first, count| {
+            WaitingRequest::Publish(AckRun {
+                producer_id: ProducerId(2),
+                first_sequence: Sequence(first),
+                first_offset: Offset(10 + first),
+                count,
+                kind: AckKind::Duplicate,
+            })
+        };
+        let mut waiters = Waiters::new(LogIndex(6));
+        (1..=1024).chain([1]).for_each(|first| waiters.add(LogIndex(7), CONNECTION, duplicates(first, 1)));
+        assert_eq!(waiters.count(), 2);
+        let mut replies = Vec::new();
+        waiters.complete(LogIndex(7), |_, waiter| replies.push(waiter.request));
+        assert_eq!(replies, [duplicates(1, 1024), duplicates(1, 1)]);
     }
 
     #[test]
