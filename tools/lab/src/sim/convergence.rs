@@ -1,11 +1,11 @@
 //! Whether a cluster has finished its work after the faults.
 
 use super::cluster::Cluster;
-use super::invariants::FAR_NS;
+use super::invariants::{FAR_NS, is_erased};
 use super::node::Serving;
 use super::program::Program;
 use super::workload::Backup;
-use tercet::base::ids::{Incarnation, NodeId};
+use tercet::base::ids::{Incarnation, NodeId, Offset};
 
 impl Cluster {
     /// A follower of which the leader does not know whether it has subscribers.
@@ -15,6 +15,26 @@ impl Cluster {
             let is_known = leader.batcher.awaits_commits(node.id)? == has_subscribers;
             (!is_known && !self.faulty.contains(&place)).then_some(node.id)
         })
+    }
+
+    /// Whether a node's log ends with erased events from `first` on. A subscriber that begins after their erasure never gets them.
+    fn is_rest_erased(&self, place: usize, first: Offset) -> bool {
+        let Some(applied) = self.nodes[place].serving().map(|it| it.batcher.applied()) else { return false };
+        let find = |chain: u64| self.nodes.iter().find_map(|node| node.appended.get(&chain));
+        let backwards = std::iter::successors(find(applied.chain), |entry| find(entry.header().prev_chain));
+        let mut erased_count = 0;
+        for events in backwards.filter_map(|entry| entry.events().ok()) {
+            for (offset, event) in events.iter().filter(|(offset, _)| *offset >= first) {
+                if !is_erased(&self.archives.erasures, &event, offset) {
+                    return false;
+                }
+                erased_count += 1;
+            }
+            if first.plus(erased_count) >= applied.next_offset {
+                break;
+            }
+        }
+        first.plus(erased_count) == applied.next_offset
     }
 
     /// Whether another node cannot continue without the faulty ones: to settle its unconfirmed tail, to repair its
@@ -106,7 +126,9 @@ impl Cluster {
         let expected = |place: usize| {
             self.archives.history.pass_jumps(self.subscribers[place].record().last_read.next())
         };
-        let late = (0..self.subscribers.len()).find(|&at| !is_faulty(at) && expected(at) != next_offset);
+        let late = (0..self.subscribers.len()).find(|&at| {
+            !is_faulty(at) && expected(at) != next_offset && !self.is_rest_erased(at, expected(at))
+        });
         late.map(|place| {
             let at = expected(place);
             format!(
