@@ -57,7 +57,8 @@ fn back_up_and_restore() {
     terminal.replace("10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001", cluster.servers());
     terminal.shell(&terminal.adapt(&find_block(PAGE, "text", "TERCET_SERVERS=")));
     terminal.shell("tercet subscribe --until-end | wc -l").expect_text("1707\n");
-    terminal.assert_all_used_except(&["kubectl"]);
+    // `.ci/deep backups` runs the commands for S3 against a real server.
+    terminal.assert_all_used_except(&["kubectl", "s3://"]);
 }
 
 #[test]
