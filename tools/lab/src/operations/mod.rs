@@ -11,13 +11,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use tercet::backup::Input;
 use tercet::base::ids::LogIndex;
 use tercet::base::limits::SEGMENT_BYTES_MIN;
 use tercet::config::Settings;
 use tercet::entry::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN};
 use tercet::host::comparison::Comparison;
 use tercet::lifecycle::GROUP;
-use tercet::log::{self, LogOptions, RealDisk};
+use tercet::log::{self, LogOptions};
 use tercet::metrics::names;
 use tercet::{Cluster as Client, Event, StartAt};
 
@@ -336,8 +337,9 @@ fn check_backup(cluster: &Cluster) -> LabResult<()> {
 /// The checksum of a log at this index, or at its end.
 fn checksum_at(data_dir: &Path, index: Option<LogIndex>) -> LabResult<(LogIndex, u64)> {
     let options = LogOptions::new(GROUP, SEGMENT_BYTES_MIN).expect("the minimum is valid");
+    let input = Input::open_directory(data_dir).map_err(|error| LabError::Violation(error.to_string()))?;
     let mut found = (LogIndex::ZERO, 0);
-    let report = log::verify(&RealDisk, data_dir, &options, &mut |entry, _| {
+    let report = log::verify(&input.disk, &input.dir, &options, &mut |entry, _| {
         if index.is_none_or(|index| entry.header().index <= index) {
             found = (entry.header().index, entry.chain());
         }
