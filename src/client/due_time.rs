@@ -1,4 +1,4 @@
-//! Due times, and the rows that carry them. `agent/batcher/tables/timers.rs` describes the whole way of a timer.
+//! Due times, and the rows that carry them. `agent/batcher/timers.rs` describes the whole way of a timer.
 //!
 //! A delayed event needs no message of its own. The client turns it into a row of the topic's table of timers, with the due time as an
 //! attribute. The attribute names its producer, so a copy that another producer publishes doesn't fire. This file only rewrites events, and

@@ -1,7 +1,7 @@
-//! Layer 0: identifiers, addresses, limits, units, checksums, the seeded generator, and the traits for clock and
+//! Identifiers, addresses, limits, units, checksums, the seeded generator, and the traits for clock and
 //! network.
 //!
-//! Every module may import this one. It imports no other module of the crate.
+//! Every module may import this one. It imports no other module.
 
 pub mod address;
 pub mod bytes;

@@ -2,7 +2,7 @@
 //!
 //! A due time is an attribute of a put: a delay in log time, or a Unix time. A delayed event for `orders` waits as a row of the
 //! table `tercet.later.orders`, so timers need no storage of their own. This file converts between such rows and their events,
-//! and compares times. It fires nothing: `agent/batcher/tables/timers.rs` describes all steps of a timer.
+//! and compares times. It fires nothing: `agent/batcher/timers.rs` describes all steps of a timer.
 
 use super::advance::POSITION_ATTRIBUTE;
 use super::attributes::{AttributesView, ID_ATTRIBUTE, INPUT_ATTRIBUTE, SUM_ATTRIBUTE, WRITES_ATTRIBUTE};

@@ -1,4 +1,4 @@
-//! Layer 3: the agents. Each agent is a value with a duty cycle. `runtime/` runs the agents on threads.
+//! The agents. Each agent is a value with a duty cycle. `runtime/` runs the agents on threads.
 //!
 //! ```text
 //!            ┌─────────── conductor: listens, dials, shakes hands, hands sockets over ───────────┐

@@ -1,4 +1,4 @@
-//! Layer 5: starts and stops a node.
+//! Starts and stops a node.
 //!
 //! ```text
 //! Settings ─▶ bind ports ─▶ open (lock, recover, rebuild producers) ─▶ NodeThreads::start ─▶ RunningNode

@@ -1,4 +1,4 @@
-//! Layer 4: runs the agents of a node on threads.
+//! Runs the agents of a node on threads.
 //!
 //! Agents create no threads of their own, so the simulator can run the same agents. `placement` plans the threads, `topology`
 //! creates them, and `runner` is the loop of each thread.

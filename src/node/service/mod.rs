@@ -1,4 +1,4 @@
-//! Layer 6: a program's state machine in a node. It connects the node with the types of the client library.
+//! A program's state machine in a node. It connects the node with the types of the client library.
 //!
 //! This file has the public trait [`Service`], and an adapter that turns its errors into dead letters. `agent/service` runs the
 //! adapter in a node, and `test` in the tests of a user.

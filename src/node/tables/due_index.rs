@@ -1,4 +1,4 @@
-//! The due times of rows, in the order of each clock. `batcher/tables/timers.rs` describes each step of a timer.
+//! The due times of rows, in the order of each clock. `batcher/timers.rs` describes each step of a timer.
 //!
 //! Scanning all rows for due ones would take too long, and a time in each row would cost memory in tables without timers. So the
 //! times have an index of their own. One map finds the time by the row's offset, so that a put or a delete can cancel it. Another

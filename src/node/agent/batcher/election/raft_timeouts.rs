@@ -3,7 +3,7 @@
 //!
 //! One fixed timeout would either make failover slow, or never let nodes with slow disks finish an election. So the lengths depend on
 //! [`Patience`]: they grow after failed elections, and after elections that replaced a living leader. The timers of users are in
-//! `batcher/tables/timers.rs`.
+//! `batcher/timers.rs`.
 
 use crate::base::clock::NS_PER_MS;
 use crate::base::prng::Prng;

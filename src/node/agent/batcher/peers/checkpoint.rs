@@ -4,7 +4,7 @@
 //! Raft core learns when the last chunk has left.
 //!
 //! After the checkpoint, the peer also fetches the older entries that retention keeps. A slow peer can be overtaken by the next trim, and
-//! would then begin again for ever. So this file counts such failures, and `batcher/checkpoint/send.rs` offers fewer entries after each.
+//! would then begin again for ever. So this file counts such failures, and `batcher/send.rs` offers fewer entries after each.
 
 use std::sync::Arc;
 

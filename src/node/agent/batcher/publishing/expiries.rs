@@ -1,4 +1,4 @@
-//! The leader deletes the rows that are due, and adds their delayed events. `batcher/tables/timers.rs` describes the whole way of a timer.
+//! The leader deletes the rows that are due, and adds their delayed events. `batcher/timers.rs` describes the whole way of a timer.
 //!
 //! The tables run on another thread, so their list of due rows can be outdated when it arrives: a client may have renewed a lock. So the
 //! leader records which rows change while its question is open, and skips those. This file changes that record, seals the open batch, and
