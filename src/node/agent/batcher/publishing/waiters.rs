@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::programs::Crashes;
 use crate::agent::rings::commands::ConnectionId;
 use crate::base::ids::{LogIndex, Offset};
-use crate::protocol::client::{AckKind, AckRun, ServerMessage};
+use crate::protocol::client::{AckRun, ServerMessage};
 
 /// A client whose reply is due when an entry is committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +73,6 @@ impl Waiters {
             WaitingRequest::Publish(next),
         ) = (self.slots[place].last_mut(), &request)
             && *other == connection
-            && run.kind == AckKind::Duplicate
             && run.is_continued_by(next)
         {
             run.count += next.count;
