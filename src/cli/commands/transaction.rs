@@ -10,7 +10,7 @@ use crate::args::connect::{self, ClusterOptions};
 use crate::events::import::open_input;
 use crate::ops::forms::transaction::{JSON_BYTES_MAX, Stored, commit, parse, to_json};
 use crate::ops::import::event::id_prefix;
-use crate::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
+use crate::terminal::exit::{Failure, Outcome, reserve_code_1};
 use crate::terminal::interrupt::{GRACE, Interrupt};
 use crate::terminal::output;
 
@@ -58,8 +58,7 @@ fn commit_input(input: &Path, options: &ClusterOptions) -> Outcome {
         output::print_stderr("duplicate: the id is known, so nothing was stored again");
     }
     let result = if options.json { to_json(&committed) } else { offset.into() };
-    output::print_json(&result)
-        .map_err(|error| Failure::new(FAILED, format!("stored at offset {offset}, but {error}")))?;
+    output::print_json(&result).map_err(|error| Failure::unprinted_offset(offset, error))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -74,6 +74,12 @@ impl Failure {
         Self { code, line: line.to_string().replace('\n', " "), kind: None }
     }
 
+    /// The write is stored, but the script has not got its offset. It must not take that for a refusal.
+    pub fn unprinted_offset(offset: u64, error: impl Display) -> Self {
+        let failure = Self::new(FAILED, format!("stored at offset {offset}, but {error}"));
+        Self { kind: Some(ErrorKind::NotAcknowledged), ..failure }
+    }
+
     /// Bad arguments, configuration or environment.
     pub fn usage(line: impl Display) -> Self {
         Self::new(USAGE, line)
@@ -164,5 +170,18 @@ impl From<std::io::Error> for Failure {
 impl From<rcgen::Error> for Failure {
     fn from(error: rcgen::Error) -> Self {
         Self::new(FAILED, format!("cannot create a certificate: {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Error, Failure, UNAVAILABLE, reserve_code_1};
+
+    #[test]
+    fn stored_write_never_exits_as_refused() {
+        let unknown = Error::unknown_result(Box::new(Error::BadName(String::new())));
+        for failure in [Failure::unprinted_offset(7, "stdout is full"), unknown.into()] {
+            assert_eq!(reserve_code_1(failure).code, UNAVAILABLE);
+        }
     }
 }

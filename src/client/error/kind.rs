@@ -143,9 +143,15 @@ impl Error {
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
         match self {
-            Self::NotAcknowledged { reason, .. }
-            | Self::NotFlushed { reason, .. }
-            | Self::UnknownResult { reason } => reason.exit_code(),
+            // Scripts take the other codes as 'not stored'.
+            Self::UnknownResult { reason } => {
+                if reason.exit_code() == 5 {
+                    5
+                } else {
+                    3
+                }
+            }
+            Self::NotAcknowledged { reason, .. } | Self::NotFlushed { reason, .. } => reason.exit_code(),
             Self::NoNewIncarnation { .. }
             | Self::IncarnationNotSeen { .. }
             | Self::MemberWorks { .. }

@@ -280,8 +280,7 @@ fn write(
 ) -> Result<(), Failure> {
     let offset = change(&mut connect(options)?.table(table)?.forced(force))?;
     let text = if options.json { json!({ "offset": offset }) } else { offset.into() };
-    output::print_json(&text)
-        .map_err(|error| Failure::new(FAILED, format!("stored at offset {offset}, but {error}")))
+    output::print_json(&text).map_err(|error| Failure::unprinted_offset(offset, error))
 }
 
 /// False: the key has no row.
