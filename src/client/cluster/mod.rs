@@ -122,7 +122,7 @@ impl Cluster {
     ///
     /// The list can begin with the [cluster's id](crate::NodeStatus::cluster_id), as in `ID@host:port,host:port`. All clients then
     /// refuse another cluster with [`WrongCluster`](Error::WrongCluster). Use this if your program saves offsets or row versions:
-    /// a restored cluster has a new id, and gives old offsets to new events.
+    /// a restored cluster has a new id, and lacks the events after its backup.
     ///
     /// # Errors
     /// The id is invalid, a port is missing or wrong, no name has an address, or the list has more than seven servers.

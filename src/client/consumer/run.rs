@@ -56,8 +56,8 @@ impl Consumer {
     /// before it becomes a dead letter. An outage of an hour costs at most six events, also if the program restarts.
     /// [`with_attempts`](Self::with_attempts) replaces all these limits.
     ///
-    /// An error that no attempt can avoid counts as a `Reject`: an event that is too large, too many outputs, or a key that the
-    /// state can't have.
+    /// An error that no attempt can avoid counts as a `Reject`: an event that is too large, too many outputs, or a key of invalid
+    /// length. So does an event that can't use the state of a shared consumer.
     ///
     /// An attempt also fails if the handler panics, or if the program dies at the same events again and again. After two such
     /// crashes, the next program reports each event to the leader before it begins, for up to 1,000 events. That takes a round trip

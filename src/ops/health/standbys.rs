@@ -43,7 +43,7 @@ pub(super) fn check_standbys(leader: &NodeStatus, has_silent_row: impl Fn(u16) -
             // If the node lacks more events than the leader's log has, retention has deleted some of them.
             let lacks_deleted_events = progress.is_some_and(|progress| progress.events_behind > kept);
             let advice = format!(
-                "The cluster works without it. Check that it runs, and the line to its site; the log of node {} has the error. If the \
+                "The cluster works without it. Check that it runs, and the WAN link to its site; the log of node {} has the error. If the \
                  second site has taken over, stop this cluster{}",
                 leader.node_id,
                 if lacks_deleted_events { PASSED } else { "" }

@@ -418,7 +418,7 @@ impl<D: Disk> RepairAgent<D> {
             Verdict::Cut(prefix) => self.truncate_log(&prefix),
             Verdict::Unrecoverable(index) => self.give_up(&format!(
                 "no other node has an intact copy of entry {index}, so this node cannot start. Find a node that has \
-                 the entry, or restore one node's data directory from a backup"
+                 the entry, or restore the cluster from a backup"
             )),
             Verdict::Trimmed => self.give_up(
                 "retention has removed these entries on the other nodes, so they cannot be repaired. Keep this data \
