@@ -175,7 +175,8 @@ impl From<rcgen::Error> for Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::{Error, Failure, UNAVAILABLE, reserve_code_1};
+    use super::{Failure, UNAVAILABLE, reserve_code_1};
+    use crate::client::Error;
 
     #[test]
     fn stored_write_never_exits_as_refused() {
