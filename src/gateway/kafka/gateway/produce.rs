@@ -37,6 +37,8 @@ const SMALL_BATCH_BYTES: usize = 2 << 20;
 const EXPANDED_BYTES_MAX: usize = 64 << 20;
 /// Longer than other batches can wait for their commit.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The budgets count only batches in flight. So with more open producers, none keeps its buffers for its next batch.
+const BUFFERING_PRODUCERS_MAX: usize = 16;
 const RESTARTED_MAX: usize = 10_000;
 const PERMIT_PAUSE: Duration = Duration::from_millis(5);
 
@@ -485,6 +487,9 @@ impl<'a> Publishing<'a> {
         }
 
         for active in self.active.extract_if(.., |active| active.sent.is_empty()) {
+            if self.gateway.producers.pool.open_count() > BUFFERING_PRODUCERS_MAX {
+                active.producer.publisher.free_memory();
+            }
             active.permit.give_back(active.key, active.producer);
         }
         Ok(())
