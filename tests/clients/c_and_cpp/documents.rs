@@ -117,6 +117,10 @@ fn consumers_work_until_sigterm() {
     for (number, file) in ["alarms.cpp", "alarms.c", "service.cpp"].into_iter().enumerate() {
         let program = compile(installed, dir.path(), file);
         let running = spawn_program(&mut command(installed, &program, &nodes));
+        if file.ends_with(".cpp") {
+            // As text, this rate would be above the programs' limit.
+            publisher.publish(Event::new("rates.EURUSD", "1.0800")).expect("a leader");
+        }
         let rate = format!("1.0{}", 90 + number);
         publisher.publish(Event::new("rates.EURUSD", &rate)).expect("a leader");
         wait_event(&client, "alarms", &rate);

@@ -3,12 +3,13 @@
 #include <cstdlib>
 #include <iostream>
 #include <optional>
+#include <string>
 #include <tercet.hpp>
 
 static tercet::consumer *running;
 
 static void raise_alarm(const tercet::stored_event &rate, tercet::outputs &outputs) {
-  if (rate.body > "1.08") outputs.send("alarms", rate.body);
+  if (std::stod(std::string{rate.body}) > 1.08) outputs.send("alarms", rate.body);
 }
 
 int main() {
