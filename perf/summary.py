@@ -14,6 +14,7 @@ from pages import CHART, MEASUREMENTS, MISSED, README, RESULTS_PAGE, Series, hea
 # The end of the title of a row in which Tercet waits for the reply of a service.
 REPLY = ", to the reply"
 
+QUOTED_SERIES = ["requirements", "all-features", "features", "aeron-one-node", "aeron-three-nodes", "peers"]
 README_CASES = [
     "65,000 events/s, with a flush",
     "maximum rate of a new log, with a flush",
@@ -29,7 +30,6 @@ class Headline:
     cores: str
     own: str
     others: str
-    series: Series
 
 
 def add_unit(cell: str, unit: str) -> str:
@@ -55,13 +55,13 @@ def list_three_node_latencies() -> Iterator[Headline]:
     series = Series("aeron-three-nodes")
     own = describe_waits(series, "Tercet, `park`", "with a flush", convert_to_ms)
     aeron = convert_to_ms(series.cell("Aeron Cluster", "with a flush"))
-    yield Headline("1,000 events/s, with a flush", cores, own, f"Aeron Cluster: {aeron} to the reply", series)
+    yield Headline("1,000 events/s, with a flush", cores, own, f"Aeron Cluster: {aeron} to the reply")
     series = Series("all-features")
     for title, suffix in ("plain events", ""), ("all features", " and all features"):
         own = f"{series.cell(title, 'p50, ms')} / {series.cell(title, 'p99, ms')} ms"
         if MISSED in own:
             own = own.replace(MISSED, "") + " (misses the p99 target)"
-        yield Headline(f"65,000 events/s, with a flush{suffix}", cores, own, "", series)
+        yield Headline(f"65,000 events/s, with a flush{suffix}", cores, own, "")
 
 
 def list_one_node_latencies() -> Iterator[Headline]:
@@ -73,9 +73,7 @@ def list_one_node_latencies() -> Iterator[Headline]:
     ]:
         own = describe_waits(series, own_title, "one in flight", lambda cell: add_unit(cell, "µs"))
         aeron = add_unit(series.cell(aeron_title, "one in flight"), "µs")
-        yield Headline(
-            f"one event in flight, no flush{suffix}", cores, own, f"Aeron Cluster: {aeron} to the reply", series
-        )
+        yield Headline(f"one event in flight, no flush{suffix}", cores, own, f"Aeron Cluster: {aeron} to the reply")
 
 
 def read_maximum() -> Headline:
@@ -89,16 +87,23 @@ def read_maximum() -> Headline:
         f"NATS JetStream: {rate('NATS JetStream, 3 nodes, sync always')}, "
         f"or {rate('NATS JetStream, 3 nodes, default sync')} without a flush"
     )
-    return Headline("maximum rate of a new log, with a flush", cores, rate("Tercet, 3 nodes"), others, series)
+    return Headline("maximum rate of a new log, with a flush", cores, rate("Tercet, 3 nodes"), others)
 
 
-def format_headlines(headlines: Sequence[Headline], names_commit: bool) -> Iterator[str]:
-    yield head("case", "nodes and cores", "Tercet", "for comparison", "measured on")
+def format_headlines(headlines: Sequence[Headline]) -> Iterator[str]:
+    yield head("case", "nodes and cores", "Tercet", "for comparison")
     for line in headlines:
-        origin = f"{line.series.processor}, {line.series.build}"
-        origin += f", commit {line.series.commit}" if names_commit else ""
-        yield row(line.case, line.cores, line.own, line.others, origin)
-    if names_commit and "--lock-cache" in Series("all-features").text:
+        yield row(line.case, line.cores, line.own, line.others)
+
+
+def describe_origins(describe: Callable[[Series], str]) -> str:
+    """There are several only until all series are measured again."""
+    return "; ".join(sorted({describe(Series(name)) for name in QUOTED_SERIES}))
+
+
+def describe_method() -> Iterator[str]:
+    yield f"\nMeasured on {describe_origins(lambda one: f'{one.processor}, {one.build}, commit {one.commit}')}."
+    if "--lock-cache" in Series("all-features").text:
         yield (
             "\nIn this table's runs at 65,000 events/s, the nodes reused the files of expired log segments, "
             "which is faster than creating files. We kept these files in the page cache, "
@@ -118,14 +123,13 @@ def describe_failover() -> str:
     frozen = series.cell("one core", "failover of a frozen leader, ms").removesuffix(MISSED)
     return (
         f"\n**Failover.** Publishers wait {killed} ms when the leader is killed, and {frozen} ms when it freezes "
-        f"(3 nodes and the client share 1 core, {series.processor}, {series.build})."
+        "(3 nodes and the client share 1 core)."
     )
 
 
 def copy_table(section: str, series: Series, corner: str, titles: Iterable[str], columns: Sequence[str]) -> None:
     rows = [row(title, *(series.cell(title, column) for column in columns)) for title in titles]
-    origin = f"\nMeasured on {series.processor}, {series.build}, commit {series.commit}."
-    write_section(RESULTS_PAGE, section, [head(corner, *columns), *rows, origin])
+    write_section(RESULTS_PAGE, section, [head(corner, *columns), *rows])
 
 
 def copy_details() -> None:
@@ -146,9 +150,10 @@ def copy_details() -> None:
 
 def write_summaries() -> None:
     headlines = [*list_three_node_latencies(), read_maximum(), *list_one_node_latencies()]
-    write_section(RESULTS_PAGE, "headlines", format_headlines(headlines, names_commit=True))
-    short = format_headlines([line for line in headlines if line.case in README_CASES], names_commit=False)
-    write_section(README, "headlines", [*short, describe_failover()])
+    write_section(RESULTS_PAGE, "headlines", [*format_headlines(headlines), *describe_method()])
+    short = format_headlines([line for line in headlines if line.case in README_CASES])
+    machine = f"\nAll figures are from a virtual machine ({describe_origins(lambda one: one.processor)})."
+    write_section(README, "headlines", [*short, describe_failover(), machine])
     CHART.write_text(draw(list(list_chart_rows(headlines))))
     copy_details()
 
