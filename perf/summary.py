@@ -107,7 +107,7 @@ def describe_method() -> Iterator[str]:
         yield (
             "\nIn this table's runs at 65,000 events/s, the nodes reused the files of expired log segments, "
             "which is faster than creating files. We kept these files in the page cache, "
-            "because our virtual machine stalls when it drops that cache. Each write was still flushed."
+            "because some virtual machines drop that cache, and stall. Each write was still flushed."
         )
 
 
