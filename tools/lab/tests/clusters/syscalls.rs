@@ -74,13 +74,13 @@ fn count_sleeps(pid: u32) -> f64 {
 
 /// Applies to this thread, and to the nodes that it starts afterwards.
 ///
-/// If a woken leader preempts a follower, it needs one poll for each acknowledgement, not one for both. How often that happens
-/// depends on the machine, and would change the count by more than the test accepts.
-fn disable_wake_up_preemption() {
-    let parameters = libc::sched_param { sched_priority: 0 };
+/// Behind other programs, a round would take longer, and contain more of the nodes' periodic work. Also, threads of one priority
+/// don't preempt each other. A leader that preempts a follower would need one poll for each acknowledgement, not one for both.
+fn run_before_other_programs() -> std::io::Result<()> {
+    let parameters = libc::sched_param { sched_priority: 1 };
     // SAFETY: The call only reads `parameters`, which outlives it.
-    let result = unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const parameters) };
-    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+    let result = unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const parameters) };
+    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
 fn start(has_faulty_disks: bool) -> (Cluster, Publisher) {
@@ -111,7 +111,9 @@ fn publish(publisher: &mut Publisher, count: u32) {
 #[test]
 fn entry_needs_no_more_system_calls() {
     require(&["perf"]);
-    disable_wake_up_preemption();
+    if let Err(error) = run_before_other_programs() {
+        return skip(Skip::NotPermitted, format!("real-time scheduling is not allowed: {error}"));
+    }
     let (cluster, mut publisher) = start(false);
     let statuses = cluster.settled(TIMEOUT).unwrap();
     publish(&mut publisher, EVENTS);
