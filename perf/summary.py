@@ -97,7 +97,7 @@ def format_headlines(headlines: Sequence[Headline]) -> Iterator[str]:
 
 
 def describe_origins(describe: Callable[[Series], str]) -> str:
-    """There are several only until all series are measured again."""
+    """Lists each distinct origin. There is only one after all series have been measured together."""
     return "; ".join(sorted({describe(Series(name)) for name in QUOTED_SERIES}))
 
 
