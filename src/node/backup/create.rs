@@ -100,7 +100,9 @@ pub fn back_up(
     let Source { cluster, on_progress } = source;
     let inspected = Inspected::inspect(store, mode)?;
     let mut log = cluster.log_source()?;
-    log.commit_index()?;
+    // A client that may not read the log is refused here, before the store is changed.
+    let committed = log.commit_index()?;
+    log.read_log(committed)?;
     let mut target = inspected.claim(log.cluster_id().expect("a node has answered"))?;
     let old = target.check_old_backup()?;
     let unwanted = if prunes { target.list_previous(&[]) } else { Vec::new() };

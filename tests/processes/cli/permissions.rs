@@ -375,7 +375,11 @@ fn permissions_are_explained_and_taken_away() {
     assert!(log.contains("deletion of producer 'old' from 127.0.0.1:"), "{log}");
     run(&["subscribe", "--topic", "invoices.*", "--until-end", "--servers", &server]).expect_code(0);
     run(&["subscribe", "--until-end", "--servers", &server]).expect_code(1).expect_line("may not read '*'");
-    run(&["backup", "--output", "x", "--servers", &server]).expect_code(1).expect_line("may not read '*'");
+    let backup = dir.path().join("backup");
+    run(&["backup", "--output", &backup.to_string_lossy(), "--servers", &server])
+        .expect_code(1)
+        .expect_line("may not read '*'");
+    assert!(!backup.exists());
 
     let mut publisher = spawn(&["publish", "--topic", "invoices.a", "--servers", &server, "--timeout", "2s"]);
     let subscriber = spawn(&["subscribe", "--topic", "invoices.*", "--servers", &server]);
