@@ -157,7 +157,9 @@ fn exit_code_0_means_on_the_disk() {
     assert_durable(&mut disk, &format!("backup --update backups/daily --prune {servers}"));
     assert_durable(&mut disk, &format!("format --data-dir new/data {config}"));
     assert_durable(&mut disk, &format!("certs --output tls/ca --client shop {config}"));
-    assert_durable(&mut disk, &format!("bench --output results/first --duration 1s --rate 100 {servers}"));
+    // With a fixed rate, the exit code would depend on a quiet machine.
+    let load = "--duration 1s --rate max --window 1";
+    assert_durable(&mut disk, &format!("bench --output results/first {load} {servers}"));
 }
 
 /// Whether a node may have lost acknowledged entries.
