@@ -6,11 +6,13 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+
+use crate::cluster::run;
 
 /// Shorter runs of equal bytes are not worth a block of their own.
 const RUN_BYTES_MIN: usize = 16;
@@ -88,4 +90,28 @@ pub fn compress(packed: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
     encoder.write_all(packed).unwrap();
     encoder.finish().unwrap()
+}
+
+/// With `TERCET_WRITE_RELEASE`, writes a new file. `name` gets the version of this program.
+pub fn write_if_asked(dir: &Path, name: fn(&str) -> String, pack_release: fn() -> Vec<u8>) {
+    if std::env::var_os("TERCET_WRITE_RELEASE").is_some() {
+        let version = run(&["--version"]).expect_code(0).text();
+        let packed = pack_release();
+        let version = version.trim().rsplit_once(' ').unwrap().1;
+        fs::create_dir_all(dir).unwrap();
+        File::create_new(dir.join(name(version))).unwrap().write_all(&packed).unwrap();
+    }
+}
+
+pub fn list_files(dir: &Path) -> Vec<PathBuf> {
+    fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).filter(|path| path.is_file()).collect()
+}
+
+/// The files of all releases in this directory of the package. With `TERCET_WRITE_RELEASE`, it first adds that of this version.
+pub fn list_releases(dir: &str, pack_release: fn() -> Vec<u8>) -> Vec<PathBuf> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
+    write_if_asked(&dir, str::to_owned, pack_release);
+    let releases = list_files(&dir);
+    assert!(!releases.is_empty(), "{}", dir.display());
+    releases
 }

@@ -10,6 +10,7 @@ mod logins;
 mod partitions;
 mod producers;
 mod raw;
+mod releases;
 mod settings;
 mod topics;
 

@@ -1,7 +1,8 @@
-//! A ledger. A transfer has the words `ORDER FROM TO AMOUNT`, and its receipt `ORDER BALANCE`.
+//! A ledger. A transfer has the words `ORDER FROM TO AMOUNT`, and its receipt `ORDER BALANCE`. A call gets the receipt as its reply too.
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::thread::sleep;
 use std::time::Duration;
@@ -24,6 +25,8 @@ pub enum Defect {
     AbortsInQuery,
     /// It needs 8 s for a query that it can't read. Some copies take 4 s, and some closures 12 s.
     IsSlow,
+    /// Each snapshot has other bytes, as with a `HashMap`.
+    HasUnstableBytes,
 }
 
 #[derive(Default)]
@@ -64,7 +67,9 @@ impl Service for Ledger {
         let left = self.balance(from).checked_sub(amount).ok_or("not enough money")?;
         self.balances.insert(from, left);
         self.balances.insert(to, self.balance(to) + amount);
-        Ok(outputs.send(Event::new(RECEIPTS, &format!("{order} {left}")))?)
+        let receipt = format!("{order} {left}");
+        outputs.reply(&receipt)?;
+        Ok(outputs.send(Event::new(RECEIPTS, &receipt))?)
     }
 
     /// The balances of this many accounts, from 0 on.
@@ -85,9 +90,14 @@ impl Service for Ledger {
         let balances = self.balances.clone();
         let draw = matches!(self.defect, Some(Defect::IsSlow)).then(|| self.balance(0) % 3);
         sleep(Duration::from_secs(if draw == Some(0) { 4 } else { 0 }));
+        // `load` ignores a third word.
+        let noise = match self.defect {
+            Some(Defect::HasUnstableBytes) => format!(" {}", RandomState::new().hash_one(0)),
+            _ => String::new(),
+        };
         Box::new(move |out| {
             sleep(Duration::from_secs(if draw == Some(1) { 12 } else { 0 }));
-            balances.iter().try_for_each(|(account, balance)| writeln!(out, "{account} {balance}"))
+            balances.iter().try_for_each(|(account, balance)| writeln!(out, "{account} {balance}{noise}"))
         })
     }
 

@@ -9,6 +9,7 @@ use self::ledger::{Defect, LEDGER, Ledger};
 use self::probe::{PROBE, Probe};
 
 pub const WITH_LEDGER: &str = "tercet+ledger";
+pub const WITH_UNSTABLE_LEDGER: &str = "tercet+unstable-ledger";
 pub const WITH_SLOW_LEDGER: &str = "tercet+slow-ledger";
 pub const WITH_PROBE: &str = "tercet+probe";
 
@@ -26,6 +27,7 @@ pub fn find_program(name: &str) -> Option<ExtendNode> {
         "tercet+ledger-that-aborts-in-query" => {
             |node| node.service(LEDGER, || Ledger::with_defect(Defect::AbortsInQuery))
         }
+        WITH_UNSTABLE_LEDGER => |node| node.service(LEDGER, || Ledger::with_defect(Defect::HasUnstableBytes)),
         WITH_SLOW_LEDGER => |node| node.service(LEDGER, || Ledger::with_defect(Defect::IsSlow)),
         WITH_PROBE => |node| node.service(PROBE, Probe::default),
         _ => return None,

@@ -6,7 +6,7 @@
 //!
 //! | name | history |
 //! |---|---|
-//! | `1-3d1716a` to `9-69504cb5` | used all features, trimmed the log, and used them again; node 3 lacks the last events |
+//! | `1-3d1716a` to `10-0.6.0` | used all features, trimmed the log, and used them again; node 3 lacks the last events |
 //! | `1-f25f500-held` | was held at version 1 by release 0.2, which writes configurations in format 2; not trimmed |
 //! | `5-1cb60516-memory` | has `durability = "memory"`; not trimmed |
 //! | `8-c8fbfd8f-restored` | went from version 4 to 7, was trimmed, and was restored by release 0.4 from a backup of 0.3.1 |
@@ -24,9 +24,8 @@ use tercet::entry::{CLUSTER_VERSION_MAX, Durability};
 use tercet_lab::services::WITH_LEDGER;
 
 use super::steps::{assert_retries, assert_step, assert_step_after_jump, client, read_steps, tercet};
-use super::{list_files, write_if_asked};
 use crate::cluster::{TERCET, TestCluster, TestNode, wait_for};
-use crate::packed::unpack;
+use crate::packed::{list_files, unpack, write_if_asked};
 
 /// The version to which a leader raises old data, without waiting for other nodes.
 const RAISED_VERSION: u32 = 9;

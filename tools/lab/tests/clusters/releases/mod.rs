@@ -1,25 +1,28 @@
 //! Data directories of released programs. Today's program must open, read and continue them.
 //!
-//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes five files into
-//! `tools/lab/tests/releases/`. Their name is the version, so raise that first. Files of earlier releases never change.
+//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes a file into each directory of
+//! `tools/lab/tests/releases/`. Their name is the version. Files of earlier releases never change.
 //!
 //! | directory | content of each file |
 //! |---|---|
 //! | `.` | three nodes with several segments, after a node was replaced |
 //! | `ledger`, `tables`, `archive` | one node with this feature |
+//! | `calls` | three nodes whose service has replies, rejected calls and an unproven snapshot |
+//! | `mapped-tail` | a killed node with acknowledged events that its segment lacks |
 //! | `features` | a cluster with all features of its version, and a backup; see [`features`] |
 //!
-//! The program of commit 69504cb5 wrote the files `0.5.0`.
+//! `tests/processes/cli/kafka/releases.rs` does the same for the Kafka gateway. Commit 69504cb5 is release 0.5.0, and f3c07809 is 0.6.0.
 
 #![allow(clippy::unwrap_used)]
 
+mod calls;
 mod features;
+mod mapped_tail;
 mod steps;
 mod write;
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -32,7 +35,7 @@ use tercet_lab::services::WITH_LEDGER;
 use tercet_lab::services::ledger::{LEDGER, Ledger, RECEIPTS, TRANSFERS};
 
 use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, run_with, wait_for};
-use crate::packed::{pack, pack_dir, unpack};
+use crate::packed::{list_releases, pack, pack_dir, unpack};
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 
@@ -65,7 +68,8 @@ fn consume(cluster: &TestCluster, count: &str) -> String {
 fn fill(cluster: &TestCluster, mib: usize) {
     // Not UTF-8, so that it is printed in Base64 and not as a million escaped characters.
     let line = [&[0x80][..], &vec![0; 1_000_000], b"\n"].concat();
-    cluster.publish(line.repeat(mib));
+    run_with(&["publish", "--servers", &cluster.servers(), "--topic", "t", "--raw"], &line.repeat(mib))
+        .expect_code(0);
 }
 
 /// Runs a cluster of this program, and packs what it leaves: several segments and a trimmed log, named and unnamed
@@ -107,27 +111,6 @@ fn pack_cluster() -> Vec<u8> {
         pack_dir(&root, &format!("node-{}", node.id), &mut packed);
     }
     packed
-}
-
-/// With `TERCET_WRITE_RELEASE`, writes a new file. `name` gets the version of this program.
-fn write_if_asked(dir: &Path, name: fn(&str) -> String, pack_release: fn() -> Vec<u8>) {
-    if std::env::var_os("TERCET_WRITE_RELEASE").is_some() {
-        let version = run(&["--version"]).expect_code(0).text();
-        let packed = pack_release();
-        let version = version.trim().rsplit_once(' ').unwrap().1;
-        File::create_new(dir.join(name(version))).unwrap().write_all(&packed).unwrap();
-    }
-}
-
-fn list_files(dir: &Path) -> Vec<PathBuf> {
-    fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).filter(|path| path.is_file()).collect()
-}
-
-/// The files of all releases in this directory. With `TERCET_WRITE_RELEASE`, it first adds that of this version.
-fn list_releases(dir: &str, pack_release: fn() -> Vec<u8>) -> Vec<PathBuf> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
-    write_if_asked(&dir, str::to_owned, pack_release);
-    list_files(&dir)
 }
 
 #[test]
@@ -232,7 +215,6 @@ fn pack_ledger() -> Vec<u8> {
 #[test]
 fn released_service_and_ids_are_continued() {
     let releases = list_releases("tests/releases/ledger", pack_ledger);
-    assert!(!releases.is_empty());
     for release in releases {
         let stopped = tempfile::tempdir().unwrap();
         unpack(&release, stopped.path());
@@ -268,7 +250,6 @@ fn pack_tables() -> Vec<u8> {
 #[test]
 fn released_tables_are_continued() {
     let releases = list_releases("tests/releases/tables", pack_tables);
-    assert!(!releases.is_empty());
     for release in releases {
         let cluster = start_released(&release);
         let mut prices = cluster.client().unwrap().with_timeout(LIMIT).table("prices").unwrap();
@@ -343,7 +324,6 @@ fn assert_released_archive(cluster: &TestCluster) {
 #[test]
 fn released_archive_and_its_backup_are_continued() {
     let releases = list_releases("tests/releases/archive", pack_archive);
-    assert!(!releases.is_empty());
     for release in releases {
         println!("{}", release.display());
         let mut cluster = start_archiving();

@@ -1,8 +1,8 @@
 //! Commands with the output that a released program has printed for them.
 //!
 //! The file `steps` has a JSON object on each line, with `command`, `output`, and optionally `input` and `code`. A command is
-//! `tercet ...`, `kcat ...`, or `add COUNT NAME TOPIC` for a consumer with a state. `output` has an item for each line. An item is
-//! a text, or those fields of a JSON object that don't depend on the time.
+//! `tercet ...`, `kcat ...`, `call TRANSFER` for the ledger, or `add COUNT NAME TOPIC` for a consumer with a state. `output` has an
+//! item for each line. An item is a text, or those fields of a JSON object that don't depend on the time.
 
 use std::fs;
 use std::net::TcpStream;
@@ -10,7 +10,8 @@ use std::ops::Range;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tercet::{Cluster, StartAt};
+use tercet::{Cluster, Error, Event, StartAt};
+use tercet_lab::services::ledger::{LEDGER, TRANSFERS};
 
 use crate::cluster::{
     CommandOutput, LIMIT, TestCluster, run_with, spawn, spawn_program, unused_address, wait_for,
@@ -51,6 +52,16 @@ pub fn add_offsets(cluster: &TestCluster, count: usize, name: &str, topic: &str)
     consumer.release().unwrap();
 }
 
+/// Returns the reply, or the reason for a rejection. The number of the order is the call's id.
+pub fn call_ledger(cluster: &TestCluster, transfer: &str) -> String {
+    let id = [("tercet.id", transfer.split(' ').next().unwrap().as_bytes())];
+    let mut caller = client(cluster).anonymous_caller(LEDGER).unwrap();
+    match caller.call(Event::new(TRANSFERS, transfer).with_attributes(&id)) {
+        Err(Error::Rejected { text, .. }) => format!("rejected: {text}"),
+        reply => String::from_utf8(reply.unwrap().body).unwrap(),
+    }
+}
+
 /// Runs a step, and returns the lines that it prints.
 #[track_caller]
 pub fn run_step(cluster: &TestCluster, step: &Value) -> Vec<String> {
@@ -66,6 +77,7 @@ pub fn run_step(cluster: &TestCluster, step: &Value) -> Vec<String> {
         }
         ("tercet", _) => tercet(cluster, command, input),
         ("kcat", _) => kcat(cluster, command, input),
+        ("call", _) => return vec![call_ledger(cluster, command)],
         ("add", [count, name, topic]) => {
             add_offsets(cluster, count.parse().unwrap(), name, topic);
             return Vec::new();

@@ -9,13 +9,14 @@ use tercet::entry::CLUSTER_VERSION_MAX;
 use tercet::{Reject, StartAt};
 
 use super::features::{TERCET_WITH_LEDGER, keep_log};
-use super::steps::{add_offsets, client, kcat, run_step, tercet};
+use super::steps::{add_offsets, call_ledger, client, kcat, run_step, tercet};
 use crate::cluster::{LIMIT, TestCluster, TestNode, wait_for};
 use crate::packed::{compress, pack, pack_dir};
 
 /// The log is trimmed after the first round. So only checkpoints, snapshots and the archive know that round.
 const ROUNDS: [u32; 2] = [1, 2];
 const CENTURY: &str = "36000d";
+const IDS_AGE: &str = "365d";
 /// The fields of JSON outputs that don't depend on the time of the test.
 const FIELDS: &str = "age_ms at_unix_ms attempts attributes base64 body consumers duplicates events first_offset ids \
                       ids_max is_duplicate is_shared key last_offset lost members name next_sequence node_id offset \
@@ -36,6 +37,11 @@ fn orders(round: u32) -> String {
 
 fn payment(round: u32) -> String {
     format!("{{\"id\":\"p{round}\"}}\n")
+}
+
+/// A call that the ledger accepts, and one that it rejects.
+fn calls(round: u32) -> [String; 2] {
+    [format!("{round}1 0 1 5"), format!("{round}2 0 1 500")]
 }
 
 fn transaction(round: u32) -> String {
@@ -76,6 +82,7 @@ fn use_features(cluster: &TestCluster, round: u32) {
     let topic = format!("orders.{round}");
     let commands = [
         (format!("ids --max {}", 5000 + round), String::new()),
+        (format!("ids --topic refunds.{round} --for {IDS_AGE} --max 1000"), String::new()),
         ("topic keep orders.* --forever".into(), String::new()),
         (format!("topic keep audit.{round} --for {CENTURY}"), String::new()),
         (format!("topic keep drafts.{round} --forever"), String::new()),
@@ -87,6 +94,7 @@ fn use_features(cluster: &TestCluster, round: u32) {
         ("publish --topic orders.erased --key key".into(), orders(round)),
         ("topic erase orders.erased --key bob --yes".into(), String::new()),
         ("publish --topic payments --id id".into(), payment(round)),
+        (format!("publish --topic refunds.{round} --id id"), payment(round)),
         ("transaction".into(), transaction(round)),
         ("publish --topic transfers".into(), format!("{round} 0 1 10\nno transfer\n")),
         ("subscribe --topic ledger.dead-letter --count 1".into(), String::new()),
@@ -115,6 +123,8 @@ fn use_features(cluster: &TestCluster, round: u32) {
     wait_for("the expiry", || {
         (tercet(cluster, "table get sessions expired", "").code == Some(1)).then_some(())
     });
+    let results = calls(round).map(|transfer| call_ledger(cluster, &transfer));
+    assert_eq!(results.map(|result| result.starts_with("rejected")), [false, true]);
     fail_events(cluster, round);
     add_offsets(cluster, 2, &format!("adder{round}"), &topic);
     kcat(cluster, "-P -t quotes -X enable.idempotence=true", "quote\n").expect_code(0);
@@ -152,6 +162,7 @@ fn record_steps(cluster: &TestCluster) -> String {
     for topics in ["*", "orders.*", "audit.1"] {
         record(&format!("tercet subscribe --until-end --json --topic {topics}"), "");
     }
+    record("tercet subscribe --until-end --json --topic orders.* --key cyd", "");
     for list in
         ["topic keep", "timer list", "member list", "producer list", "consumer list", "ids", "table list"]
     {
@@ -174,6 +185,8 @@ fn record_steps(cluster: &TestCluster) -> String {
         record(&format!("add 2 adder{round} {topic}"), "");
         record(&format!("tercet table list adder{round}"), "");
         record("tercet transaction --json", &transaction(round));
+        record(&format!("tercet publish --topic refunds.{round} --id id --json"), &payment(round));
+        calls(round).iter().for_each(|transfer| record(&format!("call {transfer}"), ""));
     }
     record("tercet consumer retry scores2 --json", "");
     steps
@@ -199,17 +212,22 @@ pub fn pack_features() -> Vec<u8> {
     cluster.add_standby();
     restart_with(&mut cluster, keep_log);
     use_features(&cluster, ROUNDS[0]);
+    let backup = cluster.path("backup").display().to_string();
+    run(&cluster, &format!("backup --output {backup}"), "");
     restart_with(&mut cluster, |settings| settings.log.retention_age_ns = Some(NS_PER_S));
     cluster.wait_deleted(client(&cluster).last_offset().unwrap().unwrap());
     cluster.wait_log_start();
     restart_with(&mut cluster, keep_log);
+    run(&cluster, &format!("backup --update {backup}"), "");
     use_features(&cluster, ROUNDS[1]);
 
     run(&cluster, "transfer --to 1", "");
     cluster.wait_in_sync();
     cluster.nodes[2].kill();
     run(&cluster, "publish --topic mail --producer shop", &mails(9));
-    run(&cluster, &format!("backup --output {}", cluster.path("backup").display()), "");
+    run(&cluster, &format!("backup --update {backup}"), "");
+    let filters = cluster.nodes[0].data_dir.join("group-0/keys");
+    wait_for("a key filter", || fs::read_dir(&filters).ok()?.next()?.ok());
     let mut packed = Vec::new();
     for position in [0, 1, 3] {
         assert_eq!(cluster.nodes[position].stop(), Some(0));
