@@ -8,8 +8,8 @@ use tercet::{Cluster, Event, StartAt};
 use crate::cluster::{LIMIT, TestCluster};
 
 /// The events wait in the sockets of a frozen node. Returns the most events in one entry.
-fn find_largest_entry(cluster_version: u32, publishers: usize, events: u32) -> usize {
-    let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = cluster_version);
+fn find_largest_entry(publishers: usize, events: u32) -> usize {
+    let cluster = TestCluster::start(1);
     let client = Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT);
     let mut all =
         Vec::from_iter((0..publishers).map(|it| client.publisher(&format!("p{it}")).expect("a leader")));
@@ -36,12 +36,11 @@ fn find_largest_entry(cluster_version: u32, publishers: usize, events: u32) -> u
 }
 
 #[test]
-fn waiting_events_share_an_entry_from_version_10_on() {
-    assert_eq!(find_largest_entry(9, 1, 2000), 64);
-    assert!((65..=1024).contains(&find_largest_entry(10, 1, 2000)));
+fn waiting_events_share_an_entry() {
+    assert!((65..=1024).contains(&find_largest_entry(1, 2000)));
 }
 
 #[test]
 fn entry_has_the_events_of_at_most_64_publishers() {
-    assert!(find_largest_entry(10, 200, 5) <= 64 * 5);
+    assert!(find_largest_entry(200, 5) <= 64 * 5);
 }

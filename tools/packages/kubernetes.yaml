@@ -100,7 +100,7 @@ spec:
       initContainers:
         # For a restore, it waits while the ConfigMap `tercet-hold` exists: see docs/playbooks/back-up-and-restore.md.
         - name: hold
-          image: &image registry.example.com/tercet:0.6.0
+          image: &image registry.example.com/tercet:0.7.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }

@@ -408,15 +408,8 @@ fn print_result(
 ) -> Outcome {
     let offset = plan.last.last_offset();
     let cluster_id = plan.configuration.cluster_id;
-    let offsets = match plan.has_jump() {
-        true => "",
-        false => {
-            "with cluster_version_max = 9, offsets don't jump, so offsets, row versions and fencing tokens will be used again; and "
-        }
-    };
     let playbook = Document("playbooks/back-up-and-restore.md");
-    let caution =
-        format!("{offsets}you must repeat later erasures and rules; see 'After a restore' in {playbook}");
+    let caution = format!("you must repeat later erasures and rules; see 'After a restore' in {playbook}");
     if is_json {
         output::print_json(&json!({
             "cluster_id": cluster_id.to_string(),
@@ -424,7 +417,7 @@ fn print_result(
             "last_index": plan.last.header.index.0,
             "last_offset": offset.0,
             "last_written_unix_ns": plan.last_events.map(|point| point.header.timestamp_unix_ns),
-            "offsets_jump": plan.has_jump(),
+            "offsets_jump": true,
             "caution": caution,
         }))?;
         return Ok(ExitCode::SUCCESS);

@@ -80,10 +80,7 @@ pub fn run(ids_options: &IdsOptions) -> Outcome {
 
     // `last_offset` succeeds only if a quorum confirms the leader.
     cluster.last_offset()?;
-    let listed = match cluster.list_ids() {
-        Err(Error::NeedsUpgrade { .. }) => None,
-        listed => Some(listed?).filter(|listed| listed.age_ns > 0),
-    };
+    let listed = cluster.list_ids()?;
     let leader = cluster.leader_status()?;
     let ids = leader.metrics.ids;
     let ids_max = match change {
@@ -110,25 +107,27 @@ struct Report {
     ids_max: u64,
     /// The age of the newest id without a rule that was forgotten.
     remembered_ms: Option<u64>,
-    /// `None`: the cluster version promises no time.
-    listed: Option<IdsReply<'static>>,
+    listed: IdsReply<'static>,
 }
 
 impl Report {
     fn to_json(&self) -> Value {
-        let mut report =
-            json!({ "ids": self.ids, "ids_max": self.ids_max, "remembered_ms": self.remembered_ms });
-        if let Some(IdsReply { age_ns, total, rules, topics, .. }) = &self.listed {
-            report["for_ms"] = (age_ns / NS_PER_MS).into();
-            report["total"] = (*total).into();
-            let rules = rules.iter().map(|rule| {
-                json!({ "pattern": rule.pattern, "for_ms": rule.age_ns / NS_PER_MS, "ids": rule.count, "ids_max": rule.reserve })
-            });
-            report["rules"] = rules.collect();
-            let topics = topics.iter().map(|row| json!({ "topic": row.topic, "ids": row.count, "oldest_ms": row.oldest_age_ns / NS_PER_MS }));
-            report["topics"] = topics.collect();
-        }
-        report
+        let IdsReply { age_ns, total, rules, topics, .. } = &self.listed;
+        let rules = rules.iter().map(|rule| {
+            json!({ "pattern": rule.pattern, "for_ms": rule.age_ns / NS_PER_MS, "ids": rule.count, "ids_max": rule.reserve })
+        });
+        let topics = topics.iter().map(
+            |row| json!({ "topic": row.topic, "ids": row.count, "oldest_ms": row.oldest_age_ns / NS_PER_MS }),
+        );
+        json!({
+            "ids": self.ids,
+            "ids_max": self.ids_max,
+            "remembered_ms": self.remembered_ms,
+            "for_ms": age_ns / NS_PER_MS,
+            "total": total,
+            "rules": Value::from_iter(rules),
+            "topics": Value::from_iter(topics),
+        })
     }
 
     fn to_text(&self) -> String {
@@ -136,9 +135,7 @@ impl Report {
         let forgotten = self.remembered_ms.map_or_else(String::new, |ms| {
             format!("; the newest forgotten one is {} old", age_text(Duration::from_millis(ms)))
         });
-        let Some(IdsReply { age_ns, total, rules, topics, .. }) = &self.listed else {
-            return format!("ids in the table: {ids}; the last {ids_max} are remembered{forgotten}\n");
-        };
+        let IdsReply { age_ns, total, rules, topics, .. } = &self.listed;
         let mut rows = vec![["TOPIC", "IDS", "MAX", "AN ID LASTS"].map(str::to_owned).to_vec()];
         for rule in rules {
             let time = format!("{} (rule)", days_text(rule.age_ns));

@@ -106,11 +106,7 @@ impl LogSource {
 
     /// The committed rules of the archive.
     pub fn read_rules(&mut self) -> Result<ArchiveRules, Error> {
-        match self.requester.fetch_whole_rules() {
-            // The state of release 0.5 has all erasures.
-            Err(Error::NeedsUpgrade { .. }) => self.requester.archive_state().map(|state| state.rules),
-            rules => rules,
-        }
+        self.requester.fetch_whole_rules()
     }
 
     /// Events of the archive, from a node that has them. `None`: the rules have changed.

@@ -23,13 +23,13 @@ impl Requester {
         )
     }
 
-    /// `None`: there is no such consumer, or the leader has release 0.5, which protects nothing.
+    /// `None`: there is no such consumer.
     pub(in super::super) fn find_binding(
         &mut self,
         name: &str,
     ) -> Result<Option<ConsumerBinding<'static>>, Error> {
         match self.fetch_binding(name) {
-            Err(Error::UnknownConsumer { .. } | Error::NeedsUpgrade { .. }) => Ok(None),
+            Err(Error::UnknownConsumer { .. }) => Ok(None),
             binding => binding.map(Some),
         }
     }

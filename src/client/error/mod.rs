@@ -704,12 +704,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// A node of release 0.5 lets a reader of all topics start only after the last missing event.
-    pub(super) fn skips_kept_events() -> Self {
-        let text = "a node of release 0.5 would skip the kept events for a reader of all topics; name the topics, or upgrade all nodes";
-        Self::NeedsUpgrade { text: text.to_owned() }
-    }
-
     /// Whether no node, leader or progress was found in time. The client remains usable, so repeat the call. Nothing then happens
     /// twice:
     ///

@@ -25,7 +25,7 @@ impl Links {
         let found = &mut self.links[link.slot];
         let Some(stream) = &mut found.stream else { return };
         self.heads.clear();
-        let checksum = Checksum::to_send(found.protocol, stream.uses_shared_memory());
+        let checksum = Checksum::of_connection(stream.uses_shared_memory());
         frames.clone().for_each(|(kind, frame)| frame.encode_head(kind, GROUP, checksum, &mut self.heads));
         // All frame headers have the same length.
         let heads = self.heads.chunks(self.heads.len() / count);

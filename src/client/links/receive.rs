@@ -174,7 +174,7 @@ impl Links {
         limit: usize,
         link: &Link,
     ) -> Result<Option<(ServerMessage<'a>, usize)>, ProtocolError> {
-        let checksum = Checksum::to_verify(link.uses_shared_memory());
+        let checksum = Checksum::of_connection(link.uses_shared_memory());
         let Some((frame, consumed)) = split_frame_with(bytes, limit, checksum)? else { return Ok(None) };
         frame.check_group(GROUP)?;
         Ok(Some((link.protocol.decode_reply(frame)?, consumed)))

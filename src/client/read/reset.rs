@@ -255,8 +255,7 @@ fn list_positions(requester: &mut Requester, name: &str) -> Result<Vec<Move>, Er
 
 fn fetch_all_stored(requester: &mut Requester, reader: Reader<'_>) -> Result<Stored, Error> {
     // Offset zero and time zero ask for all stored events.
-    let StoredAnswer { stored, can_pass, .. } = requester.fetch_stored(reader, Offset::ZERO, 0)?;
-    if can_pass || stored.passing.is_none() { Ok(stored) } else { Err(Error::skips_kept_events()) }
+    Ok(requester.fetch_stored(reader, Offset::ZERO, 0)?.stored)
 }
 
 fn is_stopped(partition: &Move, stored: &Stored) -> bool {

@@ -656,11 +656,6 @@ impl Handler for Feed {
             ServerMessage::Subscribed { subscription, start_offset, commit_index, last_offset }
                 if is_own(*subscription) =>
             {
-                if self.position.is_none()
-                    && self.stored.as_ref().is_some_and(|stored| stored.first < *start_offset)
-                {
-                    return Err(Error::skips_kept_events());
-                }
                 let starts_at_end = self.position.is_none()
                     && *last_offset > Offset::ZERO
                     && *start_offset == last_offset.next();

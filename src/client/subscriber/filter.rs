@@ -21,7 +21,7 @@ pub(crate) struct Filter {
     text: String,
     /// Only for the watcher of a table. Nodes can leave out events whose keys don't begin with this.
     pub key_prefix: Option<Vec<u8>>,
-    /// Each of these must select an event. Nodes check only the first one, and those of release 0.5 none.
+    /// Each of these must select an event. Nodes check only the first one.
     pub attributes: Vec<AttributeFilter>,
 }
 

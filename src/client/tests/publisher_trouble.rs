@@ -289,12 +289,3 @@ fn refused_events_may_be_written_if_they_were_sent_before() {
         assert_eq!(publisher.has_written_nothing(), !was_sent);
     }
 }
-
-#[test]
-fn previous_release_gets_no_calls() {
-    let cluster = FakeCluster::start(1);
-    cluster.state().protocol = crate::protocol::frame::Protocol::Previous;
-    let publisher = crate::Cluster::at(&cluster.addresses).unwrap().publisher("p").unwrap();
-    let error = publisher.into_caller("book").unwrap_err();
-    assert!(error.to_string().starts_with("calls need cluster version 10; upgrade all nodes"), "{error}");
-}

@@ -21,7 +21,7 @@ pub const PRODUCER_NAME_BYTES_MAX: usize = 255;
 pub const ATTRIBUTES_BYTES_MAX: usize = 32 << 10;
 /// Largest encoded event: body, topic, attributes, fixed part and padding.
 pub const EVENT_BYTES_MAX: usize = EVENT_BODY_BYTES_MAX + ATTRIBUTES_BYTES_MAX + 1024;
-/// A batch with this many events waits for no more. It is also the most producers of an entry, and before cluster version 10 the most events.
+/// A batch with this many events waits for no more. It is also the most producers of an entry.
 pub const BATCH_EVENTS_MAX: usize = 64;
 /// Most events of an entry. So it is the most writes of a transaction, and the most outputs of a consumer for one event.
 pub const WRITES_MAX: usize = 1024;
@@ -40,11 +40,11 @@ pub const NODES_MAX: usize = 7;
 /// The cluster version in the first entry of a log. It never changes, because a replaced node must write the same entry (decision 0006).
 pub const CLUSTER_VERSION_FIRST: u32 = 1;
 /// The cluster version of the previous release. A leader raises older data to it with its first entry, so no request meets an older one.
-pub const CLUSTER_VERSION_MIN: u32 = 9;
+pub const CLUSTER_VERSION_MIN: u32 = 10;
 /// The cluster version of this release.
-pub const CLUSTER_VERSION_MAX: u32 = 10;
+pub const CLUSTER_VERSION_MAX: u32 = 11;
 /// The oldest release that this one connects to.
-pub const PREVIOUS_RELEASE: &str = "0.5";
+pub const PREVIOUS_RELEASE: &str = "0.6";
 /// The highest limit for the remembered ids of one topic.
 pub const IDS_MAX: u32 = 1_000_000;
 /// The highest limit for all remembered ids. A checkpoint must hold them, with their topics.

@@ -97,11 +97,6 @@ impl BatchAccumulator {
         }
     }
 
-    pub fn set_events_max(&mut self, events_max: usize) {
-        assert!((1..=WRITES_MAX).contains(&events_max), "a batch must fit into an entry");
-        self.limits.events_max = events_max;
-    }
-
     pub const fn is_empty(&self) -> bool {
         self.event_count == 0
     }

@@ -9,11 +9,6 @@ use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::layout::layout;
 use crate::base::limits::STORED_FILTER_BYTES_MAX;
 
-/// The first cluster version with protected bindings, and with retries that only their consumer gets.
-pub const BINDINGS_SINCE: u32 = 10;
-/// From this cluster version on, all nodes hide erased events in the log, and the leader stores no new copy of one.
-pub const HIDING_SINCE: u32 = 10;
-
 const INVALID: EntryError = EntryError::Malformed("a consumer has an invalid filter");
 
 layout! {

@@ -49,8 +49,6 @@ pub const ARCHIVE_SINCE: u32 = 8;
 pub const HISTORY_SINCE: u32 = 9;
 /// The first cluster version in which ids and named publishers have checksums, and ids last for a time.
 pub const SUMS_SINCE: u32 = 10;
-/// The first cluster version in which an entry can have more events than a batch.
-pub const WRITES_MAX_SINCE: u32 = 10;
 
 layout! {
     pub(super) struct ConfigurationHeader {

@@ -62,10 +62,10 @@ pub use attributes::{
     Attributes, AttributesView, ID_ATTRIBUTE, INPUT_ATTRIBUTE, SUM_ATTRIBUTE, WRITES_ATTRIBUTE, check_id,
 };
 pub use batch::BatchAccumulator;
-pub use binding::{BINDINGS_SINCE, Binding, HIDING_SINCE};
+pub use binding::Binding;
 pub use configuration::{
     ARCHIVE_SINCE, Configuration, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
-    RestoreRule, SUMS_SINCE, TABLES_SINCE, WRITES_MAX_SINCE,
+    RestoreRule, SUMS_SINCE, TABLES_SINCE,
 };
 pub use content::{SumMark, sum_input};
 pub use dead_letter::{

@@ -118,8 +118,6 @@ pub enum ArchiveQuestion<'a> {
     Passing { consumer: &'a str, partitions: u64 },
     /// The consumers that may read a topic, with names after `after`. The reply is the message `consumers`.
     Consumers { topic: &'a str, after: &'a str },
-    /// Whether an erasure matches this event. It is for the command of release 0.5, if it gets the rules without their erasures. Only the leader answers.
-    Erased { topic: &'a str, offset: Offset, has_key: bool, key: &'a [u8] },
     /// The offset before which the archived events have this age, by the log's time. Only the leader answers.
     Aged { age_ns: u64 },
     /// Whether a leader's clock went back over this time. Only the leader answers.
@@ -138,7 +136,6 @@ wire_choice!(ArchiveQuestion<'a> {
     5 => Stored { filter: name(TEXT_BYTES_MAX), consumer: name(TEXT_BYTES_MAX), offset, unix_ns },
     6 => Passing { consumer: name(TEXT_BYTES_MAX), partitions },
     7 => Consumers { topic: name(TEXT_BYTES_MAX), after: name(TEXT_BYTES_MAX) },
-    8 => Erased { topic: name(TEXT_BYTES_MAX), offset, has_key, key: bytes(ATTRIBUTES_BYTES_MAX) },
     9 => Aged { age_ns },
     10 => ClockStep { unix_ns },
     11 => Permissions { topic: name(TEXT_BYTES_MAX) },
@@ -161,7 +158,7 @@ pub struct StoredAnswer {
     pub intact_from: Offset,
     /// Retention may have deleted matching events from the requested offset or time on.
     pub has_deleted: bool,
-    /// False for a reader of all topics, which passes nothing.
+    /// False for a reader that gets nothing from the archive.
     pub can_pass: bool,
 }
 
@@ -209,9 +206,6 @@ pub enum ArchiveAnswer {
     Passing {
         passing: Passing,
     },
-    Erased {
-        is_erased: bool,
-    },
     Aged {
         before: Offset,
     },
@@ -242,7 +236,6 @@ wire_choice!(ArchiveAnswer {
     4 => Events { piece },
     5 => Stored { answer },
     6 => Passing { passing },
-    8 => Erased { is_erased },
     9 => Aged { before },
     10 => ClockStep { offset, from_unix_ns, to_unix_ns },
     11 => Permissions { permissions },

@@ -66,8 +66,6 @@ impl Selection {
             .iter()
             .try_for_each(|(name, value)| check_wanted(name, value))
             .map_err(WebError::bad_input)?;
-        // An incomplete read always fails, so this flag has no effect.
-        parameters.take_flag("strict")?;
         Ok(Self {
             topics: std::iter::from_fn(|| parameters.take("topic")).collect(),
             attributes,

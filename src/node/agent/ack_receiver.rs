@@ -13,7 +13,7 @@ use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};
 use crate::metrics::{Counter, Counters};
 use crate::protocol::frame::RefuseCode;
-use crate::protocol::peer::{PeerFrame, PeerHelloReply, decode_frame};
+use crate::protocol::peer::{PeerFrame, PeerHelloReply, decode_peer_frame};
 
 /// The bytes that one turn reads. With `FRAMES_LIMIT`, this keeps a fast peer from delaying the thread's other agents.
 const READ_BUDGET: usize = 1 << 20;
@@ -136,7 +136,7 @@ impl<N: Net> AckReceiver<N> {
         while frames < FRAMES_LIMIT && self.held.is_none() {
             let next = connection.next_frame(self.group).map_err(|error| error.to_string())?;
             let Some((frame, consumed)) = next else { break };
-            let body = match decode_frame(self.stream.protocol, frame).map_err(|error| error.to_string())? {
+            let body = match decode_peer_frame(frame).map_err(|error| error.to_string())? {
                 PeerFrame::Raft { message, prev_chain, entries, .. } => {
                     PeerMessageBody::Raft { message, prev_chain, entries }
                 }

@@ -18,10 +18,8 @@ use super::rings::commands::{LinkClosed, LinkState, SenderCommand};
 use crate::base::ids::GroupId;
 use crate::base::net::{Net, NetStream, Readiness};
 use crate::metrics::{Counter, Counters};
-use crate::protocol::frame::Protocol;
 use crate::protocol::peer::{
     AppendHeader, encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
-    encode_report,
 };
 
 /// Bytes that may wait for the socket. Above that, commands stay in the ring.
@@ -143,7 +141,7 @@ impl<N: Net> PeerSender<N> {
                 Some(_) if matches!(command, SenderCommand::Disconnect) => self.lose_stream(),
                 Some(connection) => {
                     self.counters.frames_sent.increment();
-                    queue(connection, self.stream.protocol, self.group, command);
+                    queue(connection, self.group, command);
                 }
                 None => self.counters.frames_dropped.increment(),
             }
@@ -183,21 +181,14 @@ impl<N: Net> PeerSender<N> {
     }
 }
 
-fn queue<S: NetStream>(
-    connection: &mut Connection<S>,
-    protocol: Protocol,
-    group: GroupId,
-    command: SenderCommand,
-) {
+fn queue<S: NetStream>(connection: &mut Connection<S>, group: GroupId, command: SenderCommand) {
     match command {
         // `take_commands` has handled this one.
         SenderCommand::Disconnect => {}
         SenderCommand::Message(message) => {
             connection.outbox.push_with(|out| encode_message(group, &message, out));
         }
-        SenderCommand::Report(report) => {
-            connection.outbox.push_with(|out| encode_report(protocol, &report, group, out))
-        }
+        SenderCommand::Report(report) => connection.outbox.push_with(|out| report.encode(group, out)),
         SenderCommand::Checkpoint { chunk, image, end } => {
             let bytes = &image[chunk.position as usize..end];
             connection.outbox.push_with(|out| {

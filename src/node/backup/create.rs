@@ -19,11 +19,11 @@ use super::archive::{
 use super::disk::BackupDisk;
 use super::error::BackupError;
 use super::history::{self, Witness};
+use super::kept::{PreviousBackup, has_removed_events};
 use super::log_builder::LogBuilder;
 use super::manifest::{Contents, LogPart, OBJECT_BYTES};
 use super::names::log_of;
 use super::old::OldBackup;
-use super::previous::{PreviousBackup, has_removed_events};
 use super::store::Store;
 use super::target::{Inspected, Mode, Target};
 use super::tree::Tree;

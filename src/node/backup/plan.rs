@@ -21,8 +21,8 @@ use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::base::limits::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, ENTRY_BYTES_MAX};
 use crate::base::units::counted;
 use crate::entry::{
-    CHOSEN_OFFSET_MAX, Configuration, ERASURES_MAX, Entry, EntryKind, FOREVER_NS, JUMPS_SINCE, Jump,
-    RestoreRule, SealContext, encode_configuration, offset_at_time,
+    CHOSEN_OFFSET_MAX, Configuration, ERASURES_MAX, Entry, EntryKind, FOREVER_NS, Jump, RestoreRule,
+    SealContext, encode_configuration, offset_at_time,
 };
 use crate::lifecycle::NodeFailure;
 use crate::log::{self, Checkpoint, Disk, DiskErrorKind, Identity, IdentityError, LogError};
@@ -64,17 +64,12 @@ pub struct RestorePlan<D: Disk> {
 }
 
 impl<D: Disk> RestorePlan<D> {
-    /// False: the cluster version is too old, so new events get the offsets of lost ones.
-    pub const fn has_jump(&self) -> bool {
-        self.configuration.cluster_version >= JUMPS_SINCE
-    }
-
     /// How long to wait until a jump to the clock's offset passes all offsets of the input. The times of its entries don't matter.
     ///
     /// # Errors
     /// That would take more than a minute.
     pub fn wait_for_clock(&self, unix_ns: u64) -> Result<Duration, NodeFailure> {
-        let needs_clock = self.has_jump() && self.first_entry.header().skipped_offsets == 0;
+        let needs_clock = self.first_entry.header().skipped_offsets == 0;
         let wait = Duration::from_micros(self.input_end.next().since(offset_at_time(unix_ns)));
         if !needs_clock || wait <= CLOCK_WAIT_MAX {
             return Ok(if needs_clock { wait } else { Duration::ZERO });
@@ -135,8 +130,7 @@ pub fn plan_restore<D: Disk + Clone>(
         if options.uses_rules_at_point { configuration.restore_rule } else { read.archive.restore_rule() };
     let added = (chosen.plan.age_of_all_ns < FOREVER_NS)
         .then_some(RestoreRule { age_before_ns: chosen.plan.age_of_all_ns });
-    let has_restore_rule =
-        configuration.cluster_version >= JUMPS_SINCE && !options.kept_patterns.contains("*");
+    let has_restore_rule = !options.kept_patterns.contains("*");
     configuration.restore_rule = added.or(earlier).filter(|_| has_restore_rule);
     if let Some(next) = options.next_offset {
         add_jump(&mut configuration, &point, next, read.end)?;
@@ -191,10 +185,6 @@ fn add_jump(
     next: Offset,
     input_end: Offset,
 ) -> Result<(), NodeFailure> {
-    if configuration.cluster_version < JUMPS_SINCE {
-        let what = format!("--next-offset needs cluster version {JUMPS_SINCE}; remove cluster_version_max");
-        return Err(NodeFailure::Unusable(what));
-    }
     if !(input_end.next().0..=CHOSEN_OFFSET_MAX).contains(&next.0) {
         let what = format!(
             "bad --next-offset {next}: use a number from {} to {CHOSEN_OFFSET_MAX}",

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use super::kept::next_number;
 use super::manifest::{Contents, Manifest, Object};
 use super::names::{log_of, parse_previous_name};
-use super::previous::next_number;
 use super::store::{Listing, Store, StoreError};
 use crate::base::bytes::ByteReader;
 use crate::log::Identity;

@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 
 use super::claim::{Claim, StoredManifest, delete_garbage};
 use super::error::BackupError;
+use super::kept::{PreviousBackup, next_number};
 use super::manifest::{Contents, MANIFEST_NAME, Manifest, ManifestHeader, Object, parse_run};
 use super::names::{parse_previous_name, to_previous_name};
 use super::old::OldBackup;
-use super::previous::{PreviousBackup, next_number};
 use super::released;
 use super::store::{Listing, Store, StoreError};
 use super::tree::Tree;

@@ -18,8 +18,6 @@ use super::zeros::write_zeros;
 use crate::base::ids::EntryId;
 use crate::entry::{Entry, EntryView, Probe, probe};
 
-/// Earlier releases ignore the file, so they must be unable to open a log that has it.
-pub const MAPPED_TAIL_SINCE: u32 = 10;
 /// A node that is never idle writes the segment when the file is full. A larger file would make that pause longer, and raise the p99.
 pub(super) const TAIL_BYTES_MAX: u64 = 16 << 10;
 

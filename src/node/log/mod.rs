@@ -82,7 +82,6 @@ pub use hot_tail::HotTail;
 pub use identity::{FORMAT_VERSION, FormatError, Identity, LOST_AND_FOUND, create_durably, format};
 pub use key_hasher::HashedPart;
 pub use keys::{FilterDraft, FilterName, KEYS_NAME, KeyFilters, KeyHash, KeyPart, Verdict};
-pub use mapped_tail::MAPPED_TAIL_SINCE;
 pub use memmap2::MmapRaw;
 pub use published::{Point, Published};
 pub use purge::{PurgeRequest, Purged};

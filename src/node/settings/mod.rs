@@ -53,7 +53,7 @@ settings! {
         "node_id" node_id: NodeId = NodeId(1), Integer(1..=NODE_ID_MAX as u64), "this node; or --node-id";
         "data_dir" data_dir: PathBuf = PathBuf::from("data/1"), FilePath, "or --data-dir";
         "cluster_version_max" cluster_version_max: u32 = CLUSTER_VERSION_MAX,
-            Integer(CLUSTER_VERSION_FIRST as u64..=CLUSTER_VERSION_MAX as u64), example 9,
+            Integer(CLUSTER_VERSION_FIRST as u64..=CLUSTER_VERSION_MAX as u64), example 10,
             "don't change formats yet, so that you can downgrade; default: the newest version";
         "log_format" log_format: LogFormat = LogFormat::Text,
             OneOf(&[("text", LogFormat::Text), ("json", LogFormat::Json)]), example "json",

@@ -12,8 +12,8 @@ use super::ids::{CountLimits, IdLimits};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
 use crate::base::layout::layout;
 use crate::entry::{
-    COMPARISONS_SINCE, Configuration, EntryHeader, EntryKind, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE,
-    SUMS_SINCE, StatePart, TABLES_SINCE,
+    Configuration, EntryHeader, EntryKind, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, SUMS_SINCE, StatePart,
+    TABLES_SINCE,
 };
 
 layout! {
@@ -75,8 +75,6 @@ pub(super) struct LogState {
     pub(super) erased_before: Offset,
     /// The entry with the newest erasure, or zero.
     pub(super) erased_at: LogIndex,
-    /// The cluster version compares the states of a service.
-    pub(super) has_comparisons: bool,
     /// `None` before the entry that begins the tables.
     pub(super) tables: Option<TablesRow>,
 }
@@ -98,7 +96,6 @@ impl LogState {
         has_history: false,
         erased_before: Offset::ZERO,
         erased_at: LogIndex::ZERO,
-        has_comparisons: false,
         tables: None,
     };
 
@@ -141,7 +138,6 @@ impl LogState {
         self.may_have_tables |= configuration.cluster_version >= TABLES_SINCE;
         self.has_history |= configuration.cluster_version >= HISTORY_SINCE;
         self.producers_max = configuration.producers_max;
-        self.has_comparisons |= configuration.cluster_version >= COMPARISONS_SINCE;
         let erasure = configuration.archive.newest_erasure();
         self.erased_before = erasure.map_or(Offset::ZERO, |erasure| erasure.before);
         self.erased_at = erasure.map_or(LogIndex::ZERO, |erasure| erasure.since);

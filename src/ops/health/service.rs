@@ -30,11 +30,9 @@ fn agreement_of(status: &NodeStatus) -> Agreement {
     Agreement::from_code(status.metrics.service_agreement)
 }
 
-/// Whether the cluster has a service, and each node can compare its state.
+/// Whether a node has a service with a state.
 pub fn can_compare_states(rows: &[Row]) -> bool {
-    let nodes = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
-    nodes().any(|status| condition_of(status).has_state())
-        && nodes().all(|status| status.metrics.cluster_version >= COMPARISONS_SINCE.into())
+    rows.iter().filter_map(|(_, row)| row.as_ref().ok()).any(|status| condition_of(status).has_state())
 }
 
 /// As whole seconds. `None` unless the time is over [`LONG_MS`].

@@ -8,7 +8,7 @@
 //! A retry deletes no letter, and doesn't move the consumer.
 
 mod letters;
-mod previous;
+mod old_records;
 mod timestamps;
 
 use std::collections::BTreeMap;
@@ -83,7 +83,7 @@ impl Record {
         letters: &Letters,
     ) -> Result<Self, Error> {
         let mut table = cluster.table(&format!("{RETRIES_PREFIX}{name}"))?;
-        previous::migrate(cluster, name, &mut table, publisher, letters)?;
+        old_records::migrate(cluster, name, &mut table, publisher, letters)?;
         let by_offset = |row: Row| Some((str::from_utf8(&row.key).ok()?.parse().ok()?, row));
         let mut rows: BTreeMap<u64, Row> = table.list("")?.into_iter().filter_map(by_offset).collect();
         for (_, row) in rows.extract_if(..letters.offsets.start, |offset, _| !letters.has(*offset)) {
@@ -105,8 +105,7 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
     let binding = cluster.fetch_binding(name)?;
     if !binding.takes_retries {
         let text = format!(
-            "consumer '{name}' would not get its retries; they need cluster version 10, and a start of its program with the library of \
-             this release"
+            "consumer '{name}' would not get its retries, because release 0.5 has opened it last; start its program once"
         );
         return Err(Error::needs_upgrade(text));
     }

@@ -21,9 +21,9 @@ use types::{
 };
 
 const HEADER: &str = include_str!("../../../tools/clients/c/include/tercet.h");
-const PREVIOUS_HEADER: &str = include_str!("../../../tools/clients/c/releases/0.5.0.h");
+const PREVIOUS_HEADER: &str = include_str!("../../../tools/clients/c/releases/0.6.0.h");
 /// The functions of the previous release that this library lacks. That release's manual shows none of them, and the changelog names each.
-const REMOVED_FUNCTIONS: &[&str] = &["tercet_cluster_offset_at_strict"];
+const REMOVED_FUNCTIONS: &[&str] = &[];
 
 /// A structure for C: its name, its size, and the name, offset and size of each field.
 struct Layout {

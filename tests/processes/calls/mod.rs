@@ -309,15 +309,12 @@ fn command_prints_replies_and_errors() {
 }
 
 #[test]
-fn calls_need_a_service_and_the_new_cluster_version() {
+fn calls_need_a_service() {
     let plain = TestCluster::start(1);
     command(&plain, "call desk --topic orders")
         .expect_code(1)
         .expect_note("tercet: the cluster has no service 'desk'");
-    let old = start_desk(1, |settings| settings.cluster_version_max = 9);
-    let refused = connect(&old).publisher("gw").unwrap().into_caller("desk");
-    assert!(matches!(refused, Err(Error::NeedsUpgrade { .. })), "{refused:?}");
-    assert_eq!([&plain, &old].map(|cluster| connect(cluster).last_offset().unwrap()), [None, None]);
+    assert_eq!(connect(&plain).last_offset().unwrap(), None);
 }
 
 #[test]

@@ -516,7 +516,7 @@ fn event_from_the_past_in_the_log_hides_no_archive() {
     cluster.publish(b"wrong\n");
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
-    let read = tercet(&cluster, &format!("subscribe --topic orders.* --from {from} --until-end --strict"));
+    let read = tercet(&cluster, &format!("subscribe --topic orders.* --from {from} --until-end"));
     assert_eq!(read.expect_code(1).expect_line("at offset 3, the times of events go back").text(), "");
 }
 

@@ -3,8 +3,11 @@
 use std::fs;
 use std::time::Duration;
 
+use super::archive_backups::restart_with;
 use serde_json::Value;
+use tercet::config::Settings;
 use tercet::entry::Durability;
+use tercet::entry::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN};
 use tercet::{Error, ErrorKind, StartAt, Transaction};
 
 use super::archive::{keep_briefly, to_order};
@@ -151,32 +154,20 @@ fn restore_keeps_all_topics_until_the_operator_stops_that() {
 }
 
 #[test]
-fn cluster_of_version_9_says_that_it_does_not_jump() {
-    let mut cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 9);
-    publish(&client(&cluster), "t", &["old"]);
+fn only_a_backup_from_before_the_upgrade_is_a_way_back() {
+    let hold = |settings: &mut Settings| settings.cluster_version_max = CLUSTER_VERSION_MIN;
+    let mut cluster = TestCluster::start_with(1, hold);
     let backup = back_up(&cluster);
-    restore(&mut cluster, &backup, &["--next-offset", "100"])
-        .expect_code(2)
-        .expect_line("cluster version 10");
-    let restored = restore(&mut cluster, &backup, &[]).expect_code(0).text();
-    assert!(restored.contains("offsets don't jump"), "{restored}");
-    cluster.nodes[0].start();
-    assert_eq!(publish(&client(&cluster), "t", &["new"]), 2);
-    assert_eq!(cluster.status()[0]["cluster_version"], 9);
-
-    // The same backup jumps without that setting.
-    super::archive_backups::restart_with(&mut cluster, |settings| settings.cluster_version_max = 10);
     cluster.restore(backup.to_str().unwrap());
-    assert!(publish(&client(&cluster), "t", &["new"]) > 2);
+    assert_eq!(cluster.status()[0]["cluster_version"], CLUSTER_VERSION_MIN);
 
-    // A backup of version 10 is no way back.
+    restart_with(&mut cluster, |settings| settings.cluster_version_max = CLUSTER_VERSION_MAX);
+    wait_for("the new version", || {
+        (cluster.status()[0]["cluster_version"] == CLUSTER_VERSION_MAX).then_some(())
+    });
     std::fs::remove_dir_all(&backup).unwrap();
     let backup = back_up(&cluster);
-    let config = std::fs::read_to_string(cluster.nodes[0].config()).unwrap();
-    let config = String::from_iter(
-        config.split_inclusive('\n').filter(|line| !line.starts_with("cluster_version_max")),
-    );
-    std::fs::write(cluster.nodes[0].config(), format!("cluster_version_max = 9\n{config}")).unwrap();
+    restart_with(&mut cluster, hold);
     restore(&mut cluster, &backup, &[]).expect_code(2).expect_line("use a backup from before the upgrade");
 }
 

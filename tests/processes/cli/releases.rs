@@ -12,7 +12,9 @@ use serde_json::Value;
 use super::reference::TLS_OPTIONS;
 use crate::cluster::{TERCET, TestCluster, run};
 
-const PREVIOUS: &str = include_str!("releases/0.5.0.md");
+const PREVIOUS: &str = include_str!("releases/0.6.0.md");
+/// The flags of the previous release that this one lacks. The changelog names each.
+const REMOVED_FLAGS: &[&str] = &["tercet subscribe --strict"];
 const TODAY: &str = include_str!("../../../docs/REFERENCE.md");
 
 /// The part of a page between two markers.
@@ -114,7 +116,9 @@ fn assert_kept(what: &str, before: &BTreeSet<String>, now: &BTreeSet<String>) {
 // Other tests compare today's page with the program.
 #[test]
 fn commands_of_previous_release_are_kept() {
-    assert_kept("flags", &flags(PREVIOUS), &flags(TODAY));
+    let mut kept_flags = flags(PREVIOUS);
+    assert!(REMOVED_FLAGS.iter().all(|flag| kept_flags.remove(*flag)));
+    assert_kept("flags", &kept_flags, &flags(TODAY));
     assert_kept("metrics", &metrics(PREVIOUS), &metrics(TODAY));
     let today = required(TODAY);
     for (command, before) in required(PREVIOUS) {

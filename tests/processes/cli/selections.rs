@@ -47,7 +47,7 @@ fn deleted_start_time_is_an_error() {
         run(&[&command[..], more].concat())
     };
     let deleted = "2020-01-01T00:00:00Z";
-    for more in [&[][..], &["--strict"], &["--consumer", "c"]] {
+    for more in [&[][..], &["--consumer", "c"]] {
         let reason = format!("retention has deleted events since {deleted}");
         assert_eq!(subscribe(deleted, more).expect_code(1).expect_line(&reason).text(), "");
         let ended = subscribe(&kept, more).expect_code(0);
@@ -59,5 +59,5 @@ fn deleted_start_time_is_an_error() {
         ["subscribe", "--servers", &cluster.servers(), "--topic", "new", "--until-end", "--from", deleted];
     assert_eq!(run(&new).expect_code(0).text(), "new\n");
     // It has a position now.
-    subscribe(deleted, &["--strict", "--consumer", "c"]).expect_code(0);
+    subscribe(deleted, &["--consumer", "c"]).expect_code(0);
 }

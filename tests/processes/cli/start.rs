@@ -270,8 +270,8 @@ fn threads_are_pinned_to_isolated_cores() {
 
 #[test]
 fn previous_release_can_read_the_data() {
-    // Release 0.5 knows version 9.
-    for (version, is_possible) in [(9, true), (10, false)] {
+    // Release 0.6 knows version 10.
+    for (version, is_possible) in [(10, true), (11, false)] {
         let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = version);
         let row = &cluster.status()[0];
         let found = (&row["cluster_version"], &row["downgrade_possible"]);

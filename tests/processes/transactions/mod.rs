@@ -464,32 +464,20 @@ fn condition_that_guards_nothing_is_refused() {
 }
 
 #[test]
-fn many_writes_need_version_10() {
-    for version in [9, 10] {
-        let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = version);
-        let client = connect(&cluster);
-        commit(&client, |write| (0..64).for_each(|_| write.send(Event::new("in", "")))).expect("a leader");
-        let many =
-            commit(&client, |write| (0..WRITES_MAX).for_each(|key| write.put("t", key.to_string(), "")));
+fn most_writes_share_one_entry() {
+    let cluster = TestCluster::start(1);
+    let client = connect(&cluster);
+    commit(&client, |write| write.send(Event::new("in", ""))).expect("a leader");
+    commit(&client, |write| (0..WRITES_MAX).for_each(|key| write.put("t", key.to_string(), "")))
+        .expect("a leader");
 
-        // The consumer waits for the upgrade.
-        let timeout = if version == 9 { Duration::from_secs(3) } else { LIMIT };
-        let mut consumer =
-            client.clone().with_timeout(timeout).consumer("c", StartAt::Earliest, "in").expect("a leader");
-        let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("an event");
-        (0..WRITES_MAX).for_each(|_| outputs.send(Event::new("out", "")).expect("space"));
-        let stored = consumer.commit(outputs).and_then(|()| consumer.flush());
-        for result in [many.map(drop), stored] {
-            assert_eq!(
-                result.map_err(|error| error.to_string().contains("need cluster version 10")),
-                if version == 9 { Err(true) } else { Ok(()) }
-            );
-        }
-        let sizes = Vec::from_iter(
-            read_log(&client).chunk_by(|event, next| event.index == next.index).map(<[_]>::len),
-        );
-        assert_eq!(sizes, [64, WRITES_MAX, WRITES_MAX][..if version == 9 { 1 } else { 3 }]);
-    }
+    let mut consumer = client.consumer("c", StartAt::Earliest, "in").expect("a leader");
+    let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("an event");
+    (0..WRITES_MAX).for_each(|_| outputs.send(Event::new("out", "")).expect("space"));
+    consumer.commit(outputs).and_then(|()| consumer.flush()).expect("a leader");
+    let sizes =
+        Vec::from_iter(read_log(&client).chunk_by(|event, next| event.index == next.index).map(<[_]>::len));
+    assert_eq!(sizes, [1, WRITES_MAX, WRITES_MAX]);
 }
 
 #[test]

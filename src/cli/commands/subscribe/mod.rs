@@ -68,9 +68,6 @@ pub struct SubscribeOptions {
     /// If the time is in the future, the command waits for it [default: earliest]
     #[arg(long, allow_hyphen_values = true)]
     pub from: Option<String>,
-    /// Has no effect: an incomplete read always fails
-    #[arg(long)]
-    pub strict: bool,
     /// Continue where the consumer with this name stopped, on whatever machine. The cluster stores its position. A new consumer
     /// starts at --from. While another program uses the name, this one waits
     #[arg(long, value_name = "NAME")]

@@ -13,7 +13,7 @@ use crate::base::ids::Offset;
 use crate::base::text::shown;
 use crate::base::units::{counted, days_text, size_text, utc_text};
 use crate::client::{ArchiveState, Cluster, Error, Event};
-use crate::entry::{ERASURES_TOPIC, Erasure, HIDING_SINCE, validate_topic};
+use crate::entry::{ERASURES_TOPIC, Erasure, validate_topic};
 use crate::ops::erase::{self, Found, Rows, Target};
 use crate::protocol::erased::Erased;
 use crate::terminal::exit::{FAILED, Failure, UNAVAILABLE};
@@ -106,10 +106,6 @@ fn check_hidden(cluster: &Cluster, target: Target<'_>, found: &Found) -> Result<
     let obstacle = if !missing.is_empty() {
         format!(
             "the nodes {missing:?} have not applied it, and can still serve the events; start them, or remove them"
-        )
-    } else if cluster.leader_status()?.metrics.cluster_version < HIDING_SINCE.into() {
-        format!(
-            "the log serves the events until cluster version {HIDING_SINCE}; upgrade all nodes, and remove `cluster_version_max`"
         )
     } else if let Some(error) = found.unreadable.as_ref().filter(|_| target.needs_links()) {
         format!("the search for copies has failed ({error})")

@@ -91,7 +91,7 @@ pub struct ConsumerBinding<'a> {
     pub filter: Cow<'a, str>,
     /// Empty: the consumer has no state.
     pub table: Cow<'a, str>,
-    /// It has been opened at cluster version 10, by a program that receives retried dead letters. A service needs only that version.
+    /// False: release 0.5 has opened the consumer last, so it doesn't record what retries need.
     pub takes_retries: bool,
     /// One for each partition.
     pub replays: Vec<Replay>,
@@ -253,23 +253,10 @@ wire_struct!(ConsumerDetails<'a> {
 
 impl<'a> Field<'a> for Advance<'a> {
     fn put(&self, out: &mut impl ByteWriter) {
-        self.suspects.put(out);
-        self.is_outage.put(out);
-        self.put_position_and_outputs(out);
-    }
-
-    fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
-        let suspects = Field::read(f, "suspects")?;
-        let is_outage = Field::read(f, "is_outage")?;
-        Ok(Self { suspects, is_outage, ..Self::read_position_and_outputs(f)? })
-    }
-}
-
-impl<'a> Advance<'a> {
-    /// The fields that both protocols have.
-    pub fn put_position_and_outputs(&self, out: &mut impl ByteWriter) {
         let count = usize::from(self.event_count);
         assert!(count <= WRITES_MAX, "a consumer's request has at most {WRITES_MAX} outputs");
+        self.suspects.put(out);
+        self.is_outage.put(out);
         out.put_u64(self.request_id);
         out.put_u64(self.producer_id.0);
         out.put_u32(self.epoch.0);
@@ -280,21 +267,23 @@ impl<'a> Advance<'a> {
         out.put(self.bytes);
     }
 
-    pub fn read_position_and_outputs(f: &mut Fields<'a>) -> Result<Self, ProtocolError> {
+    fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
         Ok(Self {
+            suspects: Field::read(f, "suspects")?,
+            is_outage: Field::read(f, "is_outage")?,
             request_id: f.u64("request_id")?,
             producer_id: f.producer("producer_id")?,
             epoch: Epoch(f.u32("epoch")?),
             next_sequence: f.sequence("next_sequence")?,
             position: f.offset("position")?,
             attempts: f.u32("attempts")?,
-            is_outage: false,
-            suspects: Suspects::None,
             event_count: f.count("event_count", WRITES_MAX)? as u16,
             bytes: f.rest(),
         })
     }
+}
 
+impl<'a> Advance<'a> {
     /// The outputs, as if they were published alone.
     pub const fn outputs(&self) -> Publish<'a> {
         let Self { producer_id, epoch, event_count, bytes, .. } = *self;

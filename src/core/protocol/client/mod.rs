@@ -595,9 +595,6 @@ impl<'a> ClientMessage<'a> {
                     | ArchiveQuestion::Stored { filter, consumer, .. },
                 ..
             } if consumer.is_empty() => (&[Control], Permission::Read(filter)),
-            Self::AskArchive { question: ArchiveQuestion::Erased { topic, .. }, .. } => {
-                (&[Control], Permission::Read(topic))
-            }
             // The node leaves out what the client may not read.
             Self::GetBinding { name, .. } => (&[Control], Permission::UseConsumer(name)),
             Self::AskArchive { .. } | Self::ListIds { .. } => (&[Control], Permission::None),

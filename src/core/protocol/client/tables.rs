@@ -177,7 +177,6 @@ pub struct Owner {
 
 impl ListItem for Owner {
     fn put(self, out: &mut Vec<u8>) {
-        // A client of release 0.5 reads the number as the last write of another producer. Such a write ends the epoch, so zero is right.
         Record { number: 0, name: self.consumer.as_bytes(), data: self.table.as_bytes() }.put(out);
     }
 

@@ -18,9 +18,7 @@ use crate::base::ids::{
 };
 use crate::base::status::{StatusText, TextKind};
 use crate::entry::{Durability, Passing};
-use crate::protocol::frame::{
-    FrameWriter, HelloFlags, Protocol, ProtocolOffer, RefuseCode, kind, split_frame,
-};
+use crate::protocol::frame::{FrameWriter, HelloFlags, ProtocolOffer, RefuseCode, kind, split_frame};
 
 /// Random text. The messages borrow it, so it is leaked.
 fn text(max: usize) -> impl Strategy<Value = &'static str> {
@@ -697,27 +695,5 @@ proptest! {
             message.encode(GroupId(0), &mut again);
             assert_eq!(again, bytes);
         }
-    }
-}
-
-proptest! {
-    #![proptest_config(crate::seeded::seeded())]
-
-    #[test]
-    fn requests_survive_the_previous_protocol(message in prop_oneof![client_message(), consumer_request()]) {
-        // Release 0.5 can say only whether an attempt begins.
-        let message = match message {
-            ClientMessage::Advance(advance) if advance.suspects == Suspects::Event => {
-                ClientMessage::Advance(Advance { attempts: advance.attempts / 2, is_outage: false, ..advance })
-            }
-            ClientMessage::Advance(advance) => {
-                ClientMessage::Advance(Advance { attempts: 0, is_outage: false, suspects: Suspects::None, ..advance })
-            }
-            other => other,
-        };
-        let mut bytes = Vec::new();
-        Protocol::Previous.encode_request(&message, GroupId(0), &mut bytes);
-        let (frame, _) = split_frame(&bytes).unwrap().unwrap();
-        assert_eq!(Protocol::Previous.decode_request(frame), Ok(message));
     }
 }

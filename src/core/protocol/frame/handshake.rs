@@ -15,12 +15,12 @@ pub const HANDSHAKE_TIMEOUT_NS: u64 = 2 * NS_PER_S;
 /// Longest text for people in a message. Longer texts are shortened.
 pub const TEXT_BYTES_MAX: usize = 200;
 
-/// The protocol of a connection. From 10 on, its version is the cluster version of its release.
+/// The protocol of a connection. Its version is the cluster version of its release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u16)]
 pub enum Protocol {
     /// `protocol/previous.rs` has the messages that differ.
-    Previous = 1,
+    Previous = CLUSTER_VERSION_MIN as u16,
     Current = CLUSTER_VERSION_MAX as u16,
 }
 
@@ -32,15 +32,10 @@ impl Protocol {
 
     /// The newest cluster version that a node with this protocol supports.
     pub const fn cluster_version(self) -> u32 {
-        match self {
-            Self::Previous => CLUSTER_VERSION_MIN,
-            Self::Current => CLUSTER_VERSION_MAX,
-        }
+        self as u32
     }
 }
 
-/// Unsupported releases offer protocol 1 too. They lack some of these bits, and release 0.5 needs all of them from the other end.
-const RELEASE_MARK: u64 = 0x2fff_ffff;
 const WANTS_STARTS: u64 = 1 << 28;
 const WANTS_SHARED_MEMORY: u64 = 1 << 30;
 const PROCESS_TAG_SHIFT: u32 = 48;
@@ -54,21 +49,21 @@ pub struct HelloFlags {
     pub wants_shared_memory: bool,
     /// Only between nodes: a random number of the sender's process.
     pub process_tag: u16,
-    /// All other bits. With protocol 1, they show whether the sender's release is supported.
-    pub release_mark: u64,
+    /// All other bits, which a receiver ignores. Release 0.6 sets the bits 0 to 27, and 29.
+    pub unknown_bits: u64,
 }
 
 impl HelloFlags {
     /// The flags of this build, without a request or a tag.
     pub const OURS: Self =
-        Self { wants_starts: false, wants_shared_memory: false, process_tag: 0, release_mark: RELEASE_MARK };
+        Self { wants_starts: false, wants_shared_memory: false, process_tag: 0, unknown_bits: 0 };
 
     pub const fn from_bits(bits: u64) -> Self {
         Self {
             wants_starts: bits & WANTS_STARTS != 0,
             wants_shared_memory: bits & WANTS_SHARED_MEMORY != 0,
             process_tag: (bits >> PROCESS_TAG_SHIFT) as u16,
-            release_mark: bits & !(WANTS_STARTS | WANTS_SHARED_MEMORY | u64::MAX << PROCESS_TAG_SHIFT),
+            unknown_bits: bits & !(WANTS_STARTS | WANTS_SHARED_MEMORY | u64::MAX << PROCESS_TAG_SHIFT),
         }
     }
 }
@@ -78,7 +73,7 @@ impl Field<'_> for HelloFlags {
         let starts = if self.wants_starts { WANTS_STARTS } else { 0 };
         let shared_memory = if self.wants_shared_memory { WANTS_SHARED_MEMORY } else { 0 };
         let tag = u64::from(self.process_tag) << PROCESS_TAG_SHIFT;
-        out.put_u64(self.release_mark | starts | shared_memory | tag);
+        out.put_u64(self.unknown_bits | starts | shared_memory | tag);
     }
 
     fn read(f: &mut Fields<'_>, name: &'static str) -> Result<Self, ProtocolError> {
@@ -106,17 +101,13 @@ impl ProtocolOffer {
         }
     }
 
-    /// The choice in the reply to a hello. The receiver must check it like an offer, because unsupported releases accept our hello.
+    /// The choice in the reply to a hello. The receiver checks it like an offer.
     pub const fn chosen(protocol: u16, flags: HelloFlags) -> Self {
         Self { protocol_min: protocol, protocol_max: protocol, flags }
     }
 
     const fn contains(self, protocol: Protocol) -> bool {
-        let is_supported = self.flags.release_mark & RELEASE_MARK == RELEASE_MARK;
-        let version = protocol.version();
-        self.protocol_min <= version
-            && version <= self.protocol_max
-            && (is_supported || matches!(protocol, Protocol::Current))
+        self.protocol_min <= protocol.version() && protocol.version() <= self.protocol_max
     }
 }
 

@@ -47,13 +47,8 @@ pub enum Checksum {
 }
 
 impl Checksum {
-    pub const fn to_verify(uses_shared_memory: bool) -> Self {
+    pub const fn of_connection(uses_shared_memory: bool) -> Self {
         if uses_shared_memory { Self::Ignored } else { Self::Used }
-    }
-
-    /// The previous release verifies each frame.
-    pub fn to_send(protocol: Protocol, uses_shared_memory: bool) -> Self {
-        Self::to_verify(uses_shared_memory && protocol == Protocol::Current)
     }
 }
 

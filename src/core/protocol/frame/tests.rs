@@ -153,16 +153,13 @@ fn newest_common_protocol_is_used() {
     };
     let with = |theirs| negotiate(ProtocolOffer::OURS, theirs);
     assert_eq!(with(ProtocolOffer::OURS), Ok(Protocol::Current));
-    assert_eq!(with(offer(1, 1, 0x2fff_ffff)), Ok(Protocol::Previous), "release 0.5");
-    assert_eq!(with(offer(10, 11, 0)), Ok(Protocol::Current), "the next release");
-    assert_eq!(with(offer(1, 9, 0x2fff_ffff)), Ok(Protocol::Previous), "no release has 2 to 9");
-    assert_eq!(with(offer(11, 12, 0)), Err(ReleaseGap::TooNew));
-    for bits in [0, 0x00ff_ffff, 0x2eff_ffff] {
-        assert_eq!(with(offer(1, 1, bits)), Err(ReleaseGap::TooOld), "{bits:#x}");
-    }
+    assert_eq!(with(offer(1, 10, 0x2fff_ffff)), Ok(Protocol::Previous), "release 0.6");
+    assert_eq!(with(offer(11, 12, 0)), Ok(Protocol::Current), "the next release");
+    assert_eq!(with(offer(12, 13, 0)), Err(ReleaseGap::TooNew));
+    assert_eq!(with(offer(1, 1, 0x2fff_ffff)), Err(ReleaseGap::TooOld), "release 0.5");
     let held = ProtocolOffer::up_to(Protocol::Previous);
     assert_eq!(negotiate(held, ProtocolOffer::OURS), Ok(Protocol::Previous));
-    assert_eq!(negotiate(held, offer(10, 11, 0)), Err(ReleaseGap::TooNew));
+    assert_eq!(negotiate(held, offer(11, 12, 0)), Err(ReleaseGap::TooNew));
 }
 
 #[test]

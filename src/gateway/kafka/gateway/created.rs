@@ -36,7 +36,7 @@ pub struct Created {
     /// The offset of its row. `None`: it has none.
     pub version: Option<u64>,
     /// Release 0.5 has written the row, and may have accepted a retention without a rule.
-    pub is_of_previous_release: bool,
+    pub may_lack_rule: bool,
 }
 
 impl Default for Created {
@@ -46,7 +46,7 @@ impl Default for Created {
             partitions: 1,
             earlier_counts: Vec::new(),
             version: None,
-            is_of_previous_release: false,
+            may_lack_rule: false,
         }
     }
 }
@@ -93,7 +93,7 @@ impl Created {
             partitions,
             earlier_counts,
             version: Some(row.offset),
-            is_of_previous_release: count.is_none(),
+            may_lack_rule: count.is_none(),
         })
     }
 

@@ -10,10 +10,9 @@ use super::retention::{Handled, Readers, describe_permissions};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
 use crate::base::clock::Clock;
-use crate::entry::{Passing, TopicFilter, explain_loss};
+use crate::entry::{Passing, TopicFilter};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
-use crate::protocol::frame::Protocol;
 use std::sync::Arc;
 
 impl<C: Clock> Batcher<C> {
@@ -24,7 +23,6 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn ask_archive(
         &mut self,
         reply_to: ReplyTo,
-        protocol: Protocol,
         question: ArchiveQuestion<'_>,
         limited: Option<Arc<LimitedClient>>,
     ) {
@@ -49,9 +47,7 @@ impl<C: Clock> Batcher<C> {
             ArchiveQuestion::Stored { filter, consumer, offset, unix_ns } => {
                 // A consumer's start is checked with this question, so no consumer is placed among lost events.
                 if let Some(skipped) = self.retention.history().find_loss(offset) {
-                    let text = explain_loss(offset, skipped);
-                    let reply = protocol.answer_lost_start(reply_to.request_id, skipped, &text);
-                    return self.cx.answer(reply_to.connection, &reply);
+                    return self.send_answer(reply_to, Ok(ArchiveAnswer::Lost { skipped }));
                 }
                 let filter = self.choose_filter(filter, consumer, client);
                 self.retention.handle_stored_question(filter, offset, unix_ns)
@@ -61,9 +57,6 @@ impl<C: Clock> Batcher<C> {
                 let passing =
                     if may_use { self.readers().passing_of(consumer, partitions) } else { Passing::NONE };
                 Handled::Answer(ArchiveAnswer::Passing { passing })
-            }
-            ArchiveQuestion::Erased { topic, offset, has_key, key } => {
-                Handled::Answer(self.retention.find_erasure(topic, offset, has_key.then_some(key)))
             }
             ArchiveQuestion::Aged { age_ns } => {
                 let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(age_ns);

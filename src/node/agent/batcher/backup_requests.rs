@@ -21,7 +21,7 @@ impl<C: Clock> Batcher<C> {
             let text = format!(
                 "the cluster uses version {version}, which this client can't back up; upgrade `tercet` on this machine"
             );
-            // The previous release retries a copy after any other code.
+            // A client retries a copy after any other code.
             return self.cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
         }
         match what {

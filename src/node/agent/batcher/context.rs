@@ -105,10 +105,3 @@ impl Context {
         self.control.fail(Fatal::Divergence(reason));
     }
 }
-
-/// `features` is in the plural.
-pub fn explain_old_version(features: &str, needed: u32, version: u32) -> String {
-    format!(
-        "{features} need cluster version {needed}, and the cluster has {version}; upgrade all nodes, and remove `cluster_version_max`"
-    )
-}

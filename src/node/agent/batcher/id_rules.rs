@@ -3,13 +3,13 @@
 use std::borrow::Cow;
 
 use super::Batcher;
-use super::context::{Refusal, explain_old_version};
+use super::context::Refusal;
 use super::members::ConfigurationChange;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 use crate::base::clock::Clock;
 use crate::base::limits::IDS_MAX;
-use crate::entry::{Configuration, SUMS_SINCE};
+use crate::entry::Configuration;
 use crate::protocol::client::{
     ID_TOPICS_MAX, IdRuleRow, IdTopicRow, IdsChange, IdsReply, RequestErrorCode, ServerMessage,
 };
@@ -36,11 +36,6 @@ fn change_configuration(
         }
     };
     changed.map_err(|text| Refusal { code: RequestErrorCode::BadFilter, text })?;
-    let is_count_only = matches!(change, IdsChange::Defaults { age_ns: 0, total: 0, .. });
-    if old.cluster_version < SUMS_SINCE && !is_count_only {
-        let text = explain_old_version("rules for ids", SUMS_SINCE, old.cluster_version);
-        return Err(Refusal { code: RequestErrorCode::NeedsUpgrade, text });
-    }
     Ok(Configuration { ids_max, id_rules: rules, ..old.clone() })
 }
 
@@ -81,10 +76,9 @@ impl<C: Clock> Batcher<C> {
             count: found.count as u64,
             oldest_age_ns: now_ns.saturating_sub(found.oldest_ns),
         });
-        let has_times = self.members.configurations().newest().cluster_version >= SUMS_SINCE;
         let reply = IdsReply {
             request_id,
-            age_ns: if has_times { usage.rules().age_ns } else { 0 },
+            age_ns: usage.rules().age_ns,
             total: usage.rules().total,
             rules: rules.collect(),
             topics: topics.collect(),

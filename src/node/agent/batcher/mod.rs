@@ -95,7 +95,6 @@ use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
 use crate::base::net::Readiness;
 use crate::entry::Durability;
-use crate::log::MAPPED_TAIL_SINCE;
 use crate::raft::Raft;
 use crate::stream::Producers;
 
@@ -129,7 +128,6 @@ pub struct Batcher<C> {
     /// The last entry that was passed to delivery.
     delivered: LogIndex,
     durability: Durability,
-    has_allowed_mapped_tail: bool,
     /// When clients learn that there is no leader, unless one is elected before.
     announcement_due_ns: Option<u64>,
     transfer: LeadershipTransfer,
@@ -193,7 +191,6 @@ impl<C: Clock> Agent for Batcher<C> {
         self.peers.report_subscribers(&self.cx);
         self.set_readable();
         self.answer_window_ends();
-        self.allow_mapped_tail();
         self.await_disk();
 
         self.cx.log.trim_memory(work == 0);
@@ -285,18 +282,6 @@ impl<C: Clock> Batcher<C> {
             || self.cx.raft.awaits_own_disk()
             || !self.cx.is_writer_fast_enough();
         self.cx.rings.commit_tail.await_disk(is_awaited);
-    }
-
-    fn allow_mapped_tail(&mut self) {
-        let configurations = self.members.configurations();
-        if !self.has_allowed_mapped_tail
-            && self.durability == Durability::Memory
-            && configurations.newest().cluster_version >= MAPPED_TAIL_SINCE
-            && configurations.index() <= self.cx.log.applied().index
-        {
-            self.has_allowed_mapped_tail = true;
-            self.cx.send_to_writer(LogCommand::AllowMappedTail);
-        }
     }
 
     fn log_written(&mut self, generation: u64, written: LogIndex, flushed: LogIndex) {

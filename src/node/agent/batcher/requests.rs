@@ -16,7 +16,7 @@ use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, 
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
 use crate::base::service::ServiceKind;
-use crate::entry::{OpenProducer, RETRY_SUFFIX};
+use crate::entry::OpenProducer;
 use crate::protocol::client::{
     ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, PublishErrorCode, RequestErrorCode,
     ServerMessage, StatusReply,
@@ -81,9 +81,7 @@ impl<C: Clock> Batcher<C> {
                 }
             }
             BatcherRequest::Advance(frame) => {
-                let code = RequestErrorCode::NeedsUpgrade;
-                let too_many = self.obstacle_to_writes(&frame.outputs).map(|text| Refusal { code, text });
-                let obstacle = too_many.or_else(|| self.obstacle_to_times(&frame.outputs));
+                let obstacle = self.obstacle_to_times(&frame.outputs);
                 self.publishing.advance_consumer(frame, obstacle, &mut self.cx);
             }
             BatcherRequest::ConsumerClosed { connection, consumer } => {
@@ -139,19 +137,7 @@ impl<C: Clock> Batcher<C> {
                 self.cx.refuse(ReplyTo { connection, request_id }, RequestErrorCode::NotReady, text);
             }
             ClientMessage::AskArchive { request_id, question } => {
-                self.ask_archive(ReplyTo { connection, request_id }, protocol, question, limited);
-            }
-            ClientMessage::OpenConsumer { request_id, name, opening } => {
-                let reply_to = ReplyTo { connection, request_id };
-                self.publishing.take_opening(reply_to, name, opening, protocol.knows_retries(), &mut self.cx);
-            }
-            ClientMessage::OpenProducer { request_id, name, .. }
-                if name.ends_with(RETRY_SUFFIX)
-                    && !protocol.knows_retries()
-                    && self.publishing.has_retries_of(name) =>
-            {
-                let text = "this release would publish dead letters to all readers; use `tercet consumer retry` of the nodes' release";
-                self.cx.refuse(ReplyTo { connection, request_id }, RequestErrorCode::NotAllowed, text);
+                self.ask_archive(ReplyTo { connection, request_id }, question, limited);
             }
             ClientMessage::Copy { request_id, what, from } => {
                 self.copy(ReplyTo { connection, request_id }, protocol, what, from)
@@ -171,6 +157,9 @@ impl<C: Clock> Batcher<C> {
         match message {
             ClientMessage::OpenProducer { name, is_anonymous, .. } => {
                 publishing.open_producer(to, OpenProducer { is_anonymous, ..name.into() }, cx);
+            }
+            ClientMessage::OpenConsumer { name, opening, .. } => {
+                publishing.take_opening(to, name, opening, cx)
             }
             ClientMessage::UseProducer { name } => publishing.note_publisher(connection, name),
             ClientMessage::DeleteProducer { name, .. } => publishing.delete_producer(to, name, cx),
@@ -206,7 +195,6 @@ impl<C: Clock> Batcher<C> {
             }
             // `take_request` handles these.
             ClientMessage::AskArchive { .. }
-            | ClientMessage::OpenConsumer { .. }
             | ClientMessage::Copy { .. }
             | ClientMessage::Publish(_)
             | ClientMessage::PublishPart { .. }

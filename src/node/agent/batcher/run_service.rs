@@ -115,9 +115,8 @@ impl<C: Clock> Batcher<C> {
         if let Some(name) = new_service {
             self.publishing.open_service(&name, self.retention.log_start(), &mut self.cx);
         }
-        let is_compared = kind == Program && self.publishing.producers().has_comparisons();
-        self.services[kind as usize].send_report(report, is_compared, &mut self.peers, &self.cx);
-        if is_compared {
+        self.services[kind as usize].send_report(report, &mut self.peers, &self.cx);
+        if kind == Program {
             self.compare_if_due(other_claim);
         }
         let (services, view) = self.services_with_view(kind);

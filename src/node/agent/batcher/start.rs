@@ -136,7 +136,6 @@ impl<C: Clock> Batcher<C> {
             last_turn: super::Turn::Whole,
             delivered: start.applied.index,
             durability: start.durability,
-            has_allowed_mapped_tail: false,
             announcement_due_ns: None,
             transfer: LeadershipTransfer::default(),
             services: ServiceKind::ALL.map(|kind| Services::new(kind, settings.limits.service, counters)),

@@ -19,7 +19,7 @@ use crate::base::limits::{
     BATCH_EVENTS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, WRITES_MAX,
 };
 use crate::base::service::ServiceKind::Tables;
-use crate::entry::{ID_ATTRIBUTE, WRITES_MAX_SINCE, check_key, checked_events, consumer_of, validate_topic};
+use crate::entry::{ID_ATTRIBUTE, check_key, checked_events, consumer_of, validate_topic};
 use crate::protocol::client::{
     Condition, EMPTY_PAGE, Owner, PublishErrorCode, QueryOutcome, ReadKind, ServerMessage, TableRead,
     check_guarded, encode_list,
@@ -100,20 +100,7 @@ impl<C: Clock> Batcher<C> {
             let text = "the event of a dead letter was erased meanwhile; repeat the command".to_owned();
             return Some(Refusal { code: PublishErrorCode::NotAllowed, text });
         }
-        let too_many =
-            self.obstacle_to_writes(frame).map(|text| Refusal { code: PublishErrorCode::NeedsUpgrade, text });
-        too_many.or_else(|| self.obstacle_to_events(frame))
-    }
-
-    /// Why this leader can't put all events of the frame into one entry.
-    pub(super) fn obstacle_to_writes(&self, frame: &PublishFrame) -> Option<String> {
-        let version = self.members.configurations().newest().cluster_version;
-        let is_refused = version < WRITES_MAX_SINCE
-            && self.cx.raft.is_leader()
-            && checked_events(&frame.events).nth(BATCH_EVENTS_MAX).is_some();
-        is_refused.then(|| {
-            explain_old_version(&format!("more than {BATCH_EVENTS_MAX} writes"), WRITES_MAX_SINCE, version)
-        })
+        self.obstacle_to_events(frame)
     }
 
     /// Passes questions and answers between the conditions and the tables.

@@ -132,7 +132,7 @@ impl<S: NetStream> Connection<S> {
         if self.complete_frame_bytes(FRAME_BYTES_MAX)?.is_none() {
             return Ok(None);
         }
-        let checksum = Checksum::to_verify(self.stream.uses_shared_memory());
+        let checksum = Checksum::of_connection(self.stream.uses_shared_memory());
         let split = split_frame_with(self.inbox.unread(), FRAME_BYTES_MAX, checksum)?;
         if let Some((frame, _)) = &split {
             frame.check_group(group)?;
@@ -154,7 +154,6 @@ pub(in super::super) struct PeerStream<N: Net> {
     pub incarnation: Incarnation,
     /// The peer's start, from the same handshake.
     pub start: StartId,
-    pub protocol: Protocol,
 }
 
 impl<N: Net> PeerStream<N> {
@@ -170,7 +169,6 @@ impl<N: Net> PeerStream<N> {
             count: 0,
             incarnation: Incarnation(0),
             start,
-            protocol: Protocol::Current,
         }
     }
 
@@ -180,7 +178,6 @@ impl<N: Net> PeerStream<N> {
         self.count += 1;
         self.incarnation = new.identity.incarnation;
         self.start = new.identity.start;
-        self.protocol = new.identity.protocol;
         let mut stream = new.stream;
         self.is_lost = self.net.register(&mut stream, Self::TOKEN).is_err();
         if self.is_lost {

@@ -34,7 +34,7 @@ use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestError
 
 use self::erasures::Erasures;
 use self::reads::{Asker, OpenRead, Reads};
-use self::start::{BAD_FILTER, ClientFormat, below_log_start, encode_loss};
+use self::start::{BAD_FILTER, below_log_start, encode_loss};
 use self::subscription::{Source, Subscription, Target, queue_frames};
 use self::window::Window;
 
@@ -278,7 +278,6 @@ impl<N: Net> Delivery<N> {
     }
 
     fn handle_frames(&mut self, subscriber: &mut Subscriber<N::Stream>, now_ns: u64) -> Result<(), String> {
-        let format = ClientFormat { protocol: subscriber.protocol, group: self.clients.greeter().group() };
         // One turn's read limits the loop. A subscriber that does not read its answers gets no more.
         while subscriber.connection.outbox.len_bytes() < self.limits.outbox_bytes_limit {
             let connection = &mut subscriber.connection;
@@ -309,10 +308,10 @@ impl<N: Net> Delivery<N> {
                 ClientMessage::Subscribe(request) => {
                     let may_read_all = user.limited().is_none_or(|client| client.may_read_all());
                     let subscriptions = &mut subscriber.state.subscriptions;
-                    if self.refuse_lost_start(request, format, &mut answers) {
+                    if self.refuse_lost_start(request, &mut answers) {
                         None
                     } else {
-                        self.subscribe(subscriptions, request, may_read_all, format, &mut answers, now_ns)
+                        self.subscribe(subscriptions, request, may_read_all, &mut answers, now_ns)
                     }
                 }
                 ClientMessage::Unsubscribe { subscription } => {
@@ -382,12 +381,12 @@ impl<N: Net> Delivery<N> {
     /// Ends the subscriptions that a new jump has overtaken: they have waited for a lost event, or have got lost events from this node.
     /// Moves the others over the jumps at their positions.
     fn apply_jumps(&self, subscriber: &mut Subscriber<N::Stream>) {
-        let format = ClientFormat { protocol: subscriber.protocol, group: self.clients.greeter().group() };
+        let group = self.clients.greeter().group();
         let Reading { subscriptions, history_changes, .. } = &mut subscriber.state;
         if std::mem::replace(history_changes, self.history_changes) != self.history_changes {
             let outbox = &mut subscriber.connection.outbox;
             subscriptions.retain(|subscription| {
-                let loss = encode_loss(&self.history, subscription.id, subscription.next_offset(), format);
+                let loss = encode_loss(&self.history, subscription.id, subscription.next_offset(), group);
                 loss.inspect(|frame| outbox.push_bytes(frame)).is_none()
             });
         }
@@ -493,7 +492,6 @@ impl<N: Net> Delivery<N> {
                 let offset = subscription.next_offset();
                 let wanted = Wanted::Entries {
                     passing: subscription.passing,
-                    skips_retries: subscription.skips_retries,
                     attribute: subscription.attribute().cloned(),
                 };
                 subscription.cold = self.request_read(read, wanted, filter, offset, now_ns);

@@ -15,7 +15,6 @@ use crate::entry::{AttributeFilter, LogHistory, Passing, Stored, TopicFilter, ex
 use crate::protocol::client::{
     ServerMessage, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode,
 };
-use crate::protocol::frame::Protocol;
 use crate::stream::Cursor;
 
 pub(super) const BAD_FILTER: &str = "invalid filter: use a topic, or a prefix that ends with '*'";
@@ -23,15 +22,11 @@ const BELOW_LOG_START: &str = "retention has removed the next events of this sub
 
 impl<N: Net> Delivery<N> {
     /// Whether the subscription starts after a lost event. The error then goes to `out`.
-    pub(super) fn refuse_lost_start(
-        &mut self,
-        request: Subscribe<'_>,
-        client: ClientFormat,
-        out: &mut Vec<u8>,
-    ) -> bool {
+    pub(super) fn refuse_lost_start(&mut self, request: Subscribe<'_>, out: &mut Vec<u8>) -> bool {
+        let group = self.clients.greeter().group();
         let history = self.follow_history();
         let SubscribeFrom::Offset(start) = request.from else { return false };
-        encode_loss(history, request.subscription, start, client).map(|frame| out.extend(frame)).is_some()
+        encode_loss(history, request.subscription, start, group).map(|frame| out.extend(frame)).is_some()
     }
 
     /// Returns the answer, unless the reader must search deleted events first. A message before that answer goes to `out`.
@@ -40,7 +35,6 @@ impl<N: Net> Delivery<N> {
         subscriptions: &mut Vec<Subscription>,
         request: Subscribe<'_>,
         may_read_all: bool,
-        client: ClientFormat,
         out: &mut Vec<u8>,
         now_ns: u64,
     ) -> Option<ServerMessage<'static>> {
@@ -101,8 +95,7 @@ impl<N: Net> Delivery<N> {
         let mut subscription = Subscription::new(id, cursor, credit_bytes.into(), now_ns);
         subscription.pass_jumps(&self.history);
         // Whole entries also contain the events of other topics and keys.
-        subscription.gets_entries = may_read_all && !wants_some && client.protocol.takes_entries();
-        subscription.skips_retries = !client.protocol.knows_retries();
+        subscription.gets_entries = may_read_all && !wants_some;
         subscription.passing = passing;
         subscription.is_watcher = key_prefix.is_some();
         let answer = if is_deleted { None } else { subscription.confirm(&target) };
@@ -118,21 +111,14 @@ pub(super) fn encode_loss(
     history: &LogHistory,
     subscription: u32,
     start: Offset,
-    client: ClientFormat,
+    group: GroupId,
 ) -> Option<Vec<u8>> {
     let skipped = history.find_loss(start)?;
     let code = SubscriptionErrorCode::Lost { skipped };
     let error = SubscriptionError { subscription, code, text: &explain_loss(start, skipped) };
     let mut frame = Vec::new();
-    client.protocol.encode_subscription_error(error, client.group, &mut frame);
+    ServerMessage::SubscriptionError(error).encode(group, &mut frame);
     Some(frame)
-}
-
-/// How the frames for a client are encoded.
-#[derive(Clone, Copy)]
-pub(super) struct ClientFormat {
-    pub protocol: Protocol,
-    pub group: GroupId,
 }
 
 /// The first offset from this one on at which the archive or the log has all events of a filter.

@@ -62,8 +62,6 @@ pub(super) struct Subscription {
     pub is_watcher: bool,
     /// The watcher has reached an erased change, and must end. This is the offset after that entry.
     pub erased_change_end: Option<Offset>,
-    /// The client would not know that a retry is only for one consumer. It gets no whole entries.
-    pub skips_retries: bool,
     /// The client gets whole entries. Otherwise it gets only the matching events.
     pub gets_entries: bool,
     /// Bytes of entries or events that may still be sent. The last frame may take it below zero.
@@ -126,7 +124,6 @@ impl Subscription {
             passing: Passing::NONE,
             is_watcher: false,
             erased_change_end: None,
-            skips_retries: false,
             gets_entries: true,
             credit_bytes,
             cold: None,
@@ -284,11 +281,7 @@ fn put_matching_events(
     let producer_of = |event: &EventView<'_>| {
         batch.producers().get(event.producer_slot).map_or("", |producer| producer.name)
     };
-    let is_withheld = |event: &EventView<'_>| {
-        subscription.skips_retries && Retry::find(producer_of(event), event.attributes).is_some()
-    };
-    let mut matches =
-        matches.filter(|(offset, event)| !is_withheld(event) && !erasures.hides(*offset, event)).peekable();
+    let mut matches = matches.filter(|(offset, event)| !erasures.hides(*offset, event)).peekable();
     let mut left = batch.encoded();
     while let Some((first_offset, first)) = matches.next() {
         // Each event is a slice of `left`, so the difference of their addresses is the event's position in `left`.

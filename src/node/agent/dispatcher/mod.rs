@@ -253,10 +253,7 @@ impl<N: Net> Dispatcher<N> {
                 if let Some(caller) = caller.filter(|_| run.kind.has_reply()) {
                     caller.awaited += i64::from(run.count);
                 } else if let Some(client) = self.client(connection) {
-                    push_run(
-                        &mut client.state.runs,
-                        AckRun { kind: client.protocol.convert_ack(run.kind), ..run },
-                    );
+                    push_run(&mut client.state.runs, run);
                 }
             }
             BatcherReply::Measured { times, committed_ns } => {
@@ -271,7 +268,6 @@ impl<N: Net> Dispatcher<N> {
                 if code == PublishErrorCode::NotAllowed {
                     access.log_refusal(&client.user, &text);
                 }
-                let code = client.protocol.convert_refusal(code);
                 let error = PublishError { producer_id, sequence, count, code, text: &text };
                 self.send(connection, |group, out| ServerMessage::PublishError(error).encode(group, out));
             }
@@ -710,7 +706,7 @@ fn push_run(runs: &mut Vec<AckRun>, run: AckRun) {
 fn flush_runs<S: NetStream>(client: &mut Client<S>, group: GroupId, durability: Durability) {
     for runs in client.state.runs.chunks(crate::protocol::client::ACK_RUNS_MAX) {
         let ack = PublishAck { durability, runs: List::from_slice(runs) };
-        let checksum = Checksum::to_send(client.protocol, client.connection.stream.uses_shared_memory());
+        let checksum = Checksum::of_connection(client.connection.stream.uses_shared_memory());
         client.connection.outbox.push_with(|out| ack.encode(group, checksum, out));
     }
     client.state.runs.clear();

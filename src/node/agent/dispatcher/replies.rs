@@ -103,7 +103,7 @@ impl<N: Net> Dispatcher<N> {
             .for_each(|service| _ = service.taken_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed));
         self.note_answered(connection, run.count);
         let Some(client) = self.clients.find(connection) else { return };
-        let checksum = Checksum::to_send(client.protocol, client.connection.stream.uses_shared_memory());
+        let checksum = Checksum::of_connection(client.connection.stream.uses_shared_memory());
         // The nodes must be able to store all replies that their callers have not confirmed.
         let window_bytes = (STORED_REPLIES_BYTES_MAX as u64 / 2 / self.shares.publishers().max(1)) as u32;
         self.send(connection, |group, out| Replies { run, window_bytes, bytes }.encode(group, checksum, out));

@@ -466,10 +466,6 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
                 self.store.end_segment();
                 (Ok(()), 0)
             }
-            LogCommand::AllowMappedTail => {
-                self.store.allow_mapped_tail();
-                (Ok(()), 0)
-            }
             LogCommand::LimitSegmentAge(limit_ns) => {
                 self.store.limit_segment_age(*limit_ns);
                 (Ok(()), 0)

@@ -418,8 +418,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
         let Some(mut waiting) = self.rings.searches.receiver.pop() else { return 0 };
         // This search uses only `upto` and `bytes_max` of the request. Each consumer has its own filter and positions.
-        let wanted =
-            cold_reads::Wanted::Entries { passing: Passing::NONE, skips_retries: false, attribute: None };
+        let wanted = cold_reads::Wanted::Entries { passing: Passing::NONE, attribute: None };
         let filter = TopicFilter::All;
         let upto = waiting.upto;
         let request =

@@ -77,13 +77,13 @@ impl<D: Disk> Search<'_, D> {
         let mut found = Found { first_offset: offset, next_offset: offset, ..Found::default() };
         let limited = match &self.request.wanted {
             Wanted::Topics(limited) => limited,
-            Wanted::Entries { passing, skips_retries, .. } => {
+            Wanted::Entries { passing, .. } => {
                 let mut has_read_archive = false;
                 while has_time() {
                     // The archive advances the offset, but leaves `last_index` at zero.
                     has_read_archive |= found.next_offset > offset && found.last_index == LogIndex::ZERO
                         || !found.runs.is_empty();
-                    match self.find_events(&mut found, *passing, *skips_retries) {
+                    match self.find_events(&mut found, *passing) {
                         Ok(true) => {}
                         // The subscriber first gets the archived events before the failure. Its next request then gets the error.
                         Err(error) if !has_read_archive => return Err(error),
@@ -117,20 +117,14 @@ impl<D: Disk> Search<'_, D> {
     }
 
     /// Adds one piece of the archive or of the log to `found`. Returns false when the answer is complete.
-    fn find_events(
-        &mut self,
-        found: &mut Found,
-        passing: Passing,
-        skips_retries: bool,
-    ) -> Result<bool, ColdReadError> {
+    fn find_events(&mut self, found: &mut Found, passing: Passing) -> Result<bool, ColdReadError> {
         let request = self.request;
         let mut runs = RunWriter::default();
         let mut missing = None;
         if found.next_offset < self.log_start && found.entries.is_empty() {
             let take = |archived: Archived<'_>| {
                 let attributes = archived.event.attributes;
-                let is_withheld = skips_retries && Retry::find(archived.producer, attributes).is_some();
-                if !is_withheld && request.attribute().is_none_or(|filter| filter.selects(attributes)) {
+                if request.attribute().is_none_or(|filter| filter.selects(attributes)) {
                     runs.push(archived);
                 }
             };

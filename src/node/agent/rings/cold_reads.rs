@@ -35,7 +35,7 @@ impl ColdReadRequest {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wanted {
     /// The entries with matching events, for a subscriber that is behind. The search skips the missing events of `passing`.
-    Entries { passing: Passing, skips_retries: bool, attribute: Option<AttributeFilter> },
+    Entries { passing: Passing, attribute: Option<AttributeFilter> },
     /// A row for each matching topic that this client may read.
     Topics(Option<Arc<LimitedClient>>),
 }

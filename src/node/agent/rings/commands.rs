@@ -516,8 +516,6 @@ pub enum LogCommand {
     FreeSpace,
     /// Start a new segment before the next entry.
     EndSegment,
-    /// The cluster has durability `memory`, and its committed version knows the mapped tail.
-    AllowMappedTail,
     /// Remove the copies of erased events from recycled files.
     Purge(PurgeRequest),
     /// Set disk space aside for the archive, or release it.

@@ -544,9 +544,10 @@ impl ServiceRunner {
         Ok(1)
     }
 
+    /// Only the tables get such orders. A service saves at a `compare` entry.
     fn save_if_ordered(&mut self, running: &Running) {
         let order = self.assignment.and_then(|assignment| assignment.save);
-        let Some(SaveOrder { request, first_index }) = order.filter(|_| !running.is_extended) else { return };
+        let Some(SaveOrder { request, first_index }) = order else { return };
         assert!(running.unfinished.is_none(), "a snapshot must not contain a part of an entry");
         let Running { id, next_offset, .. } = *running;
         let next_index = running.next_index();

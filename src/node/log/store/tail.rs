@@ -13,27 +13,21 @@ use crate::log::mapped_tail::{MappedTail, TAIL_BYTES_MAX};
 /// The mapped tail of a store, and whether it should have one.
 pub(super) struct TailState<F> {
     file: Option<MappedTail<F>>,
-    /// The node spins, and its file system isn't known to be unsuitable.
+    /// The node spins, its cluster has durability `memory`, and its file system isn't known to be unsuitable.
     is_wanted: bool,
-    /// The cluster has durability `memory`, and its version knows the file.
-    is_allowed: bool,
     /// The system has refused the file while this segment was the active one.
     refused_seq: Option<u64>,
 }
 
 impl<F> TailState<F> {
-    pub const NONE: Self = Self { file: None, is_wanted: false, is_allowed: false, refused_seq: None };
+    pub const NONE: Self = Self { file: None, is_wanted: false, refused_seq: None };
 }
 
 impl<D: Disk> LogStore<D> {
     /// For a node that spins. Other nodes have no time between an acknowledgement and their sleep in which they could write the segment.
-    pub const fn want_mapped_tail(&mut self) {
-        self.tail.is_wanted = true;
-    }
-
-    /// Call this once a configuration with [`MAPPED_TAIL_SINCE`](crate::log::MAPPED_TAIL_SINCE) is committed and appended.
-    pub const fn allow_mapped_tail(&mut self) {
-        self.tail.is_allowed = true;
+    /// With durability `disk`, this does nothing.
+    pub fn want_mapped_tail(&mut self) {
+        self.tail.is_wanted = self.files.is_memory();
     }
 
     /// Copies the staged entries into the mapped tail, so that they survive the end of the process. Returns the last index. `None`:
@@ -68,11 +62,10 @@ impl<D: Disk> LogStore<D> {
 
     /// Creates the file if that is due. Without it, the log only is slower.
     pub(super) fn create_tail(&mut self) -> Result<(), LogError> {
-        let TailState { file, is_wanted, is_allowed, refused_seq } = &self.tail;
+        let TailState { file, is_wanted, refused_seq } = &self.tail;
         let seq = Some(self.segments.active().segment.seq());
-        let is_due = *is_wanted && *is_allowed && file.is_none() && *refused_seq != seq;
-        // Staged entries can include the configuration that keeps earlier releases away.
-        if !is_due || self.has_staged() || self.refusal().is_some() {
+        let is_due = *is_wanted && file.is_none() && *refused_seq != seq;
+        if !is_due || self.refusal().is_some() {
             return Ok(());
         }
         assert!(self.files.is_memory(), "the mapped tail is acknowledged without a flush");

@@ -8,11 +8,10 @@
 //! node 1 ◀── connects ── node 2: PeerHello, then all messages from 2 to 1    (─▶ PeerHelloReply, once)
 //! ```
 //!
-//! This module only encodes and decodes. `protocol/previous.rs` converts the forms of the previous release.
+//! This module only encodes and decodes. The previous release has the same messages.
 
 mod checkpoint;
 mod hello;
-mod previous;
 mod raft;
 mod repair;
 mod report;
@@ -21,12 +20,10 @@ pub use checkpoint::{CHECKPOINT_CHUNK_BYTES_MAX, CheckpointChunk, encode_checkpo
 pub use hello::{
     KnownPeer, PEER_MAGIC, PeerAddress, PeerAddresses, PeerExpectation, PeerHello, PeerHelloReply,
 };
-pub use previous::{decode_frame, encode_report};
 pub use raft::{
     APPEND_ENTRIES_MAX, APPEND_ENTRY_BYTES_MAX, AppendHeader, encode_append_header, encode_message,
 };
 pub use repair::{CopyState, RepairMessage, encode_repair_header};
-pub(super) use report::UNLIMITED;
 pub use report::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport, Vote, VoteReport};
 
 use thiserror::Error;

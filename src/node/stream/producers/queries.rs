@@ -179,11 +179,6 @@ impl Producers {
         })
     }
 
-    /// Whether the committed cluster version compares the states of a service.
-    pub const fn has_comparisons(&self) -> bool {
-        self.table.log_state.has_comparisons
-    }
-
     /// Whether the committed cluster version has tables.
     pub const fn may_have_tables(&self) -> bool {
         self.table.log_state.may_have_tables
@@ -274,22 +269,6 @@ impl Producers {
     /// Log files that begin at this offset or later have no bytes of the erasure that ends at `before`.
     pub fn find_erased_end(&self, before: Offset) -> Offset {
         self.table.late_parts.find_end(before)
-    }
-
-    /// The most events that the next entry can have.
-    pub fn entry_events_max(&self) -> usize {
-        if self.tail().has_sums { WRITES_MAX } else { BATCH_EVENTS_MAX }
-    }
-
-    /// Whether the next entry can say that a consumer is in an outage.
-    pub fn stores_outages(&self) -> bool {
-        self.tail().has_sums
-    }
-
-    /// Whether the next entry can have a protected binding.
-    pub fn protects_bindings(&self) -> bool {
-        const _: () = assert!(crate::entry::BINDINGS_SINCE == crate::entry::SUMS_SINCE);
-        self.tail().has_sums
     }
 
     /// The committed consumers that have a position, the one that is furthest behind first.

@@ -36,7 +36,7 @@ fn deleted_topic_is_empty_at_all_gateways() {
 }
 
 #[test]
-fn deletion_of_the_previous_release_is_erased_up_to_its_start() {
+fn deletion_of_release_0_5_is_erased_up_to_its_start() {
     let cluster = TestCluster::start(1);
     cluster.publish("old\nerased\n");
     tercet(&cluster, "table put prices tea 3").expect_code(0);
@@ -70,17 +70,6 @@ fn row_of_a_deletion_goes_with_the_old_records() {
     gateway.restart();
     assert_eq!(gateway.connect().look_up("t"), Err(3));
     assert_eq!(bodies(&cluster, "t"), [""; 0]);
-}
-
-#[test]
-fn refused_deletion_changes_nothing() {
-    let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 9);
-    let gateway = Gateway::start_with_all_options(&cluster);
-    let mut admin = gateway.connect();
-    assert_eq!(admin.produce("t", &stamped(0, &["stays"])), Ok(1));
-    assert_eq!(admin.delete("t"), Err(44));
-    assert_eq!(admin.produce("t", &stamped(0, &["stays"])), Ok(1), "the producer is still known");
-    assert_eq!(bodies(&cluster, "t"), ["stays"]);
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn deleted_start_time_is_an_error() {
         let path = format!("/v1/events?topic=kept&topic=t&from=2020-01-01T00:00:00Z{more}");
         assert_eq!(web.get(&path).0, 410);
     }
-    let path = format!("/v1/events?topic=kept&from={kept}&strict=true");
+    let path = format!("/v1/events?topic=kept&from={kept}");
     assert_eq!(header(&web, &path, "Tercet-Deleted-Before"), None);
 }
 
@@ -48,7 +48,7 @@ fn wrong_clock_is_an_error() {
     archive_orders(&cluster, &["bob"]);
     let time = format_now();
     let web = Web::start(&cluster, &[]);
-    for query in ["from", "until_time", "last=5&from", "strict=true&from"] {
+    for query in ["from", "until_time", "last=5&from"] {
         let (status, text) = web.get(&format!("/v1/events?topic=orders.*&{query}={time}"));
         assert!(status == 409 && text.contains("clock was wrong"), "{query}: {text}");
     }

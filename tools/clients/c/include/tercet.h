@@ -23,7 +23,7 @@ extern "C" {
 #endif
 
 /* The version of this file. A program runs with this version of the library, and with later compatible ones. */
-#define TERCET_VERSION "0.6.0"
+#define TERCET_VERSION "0.7.0"
 /* The version of the library. */
 const char *tercet_version(void);
 

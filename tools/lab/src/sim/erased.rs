@@ -27,10 +27,9 @@ fn find_erased_before(node: &SimNode, known: Offset) -> Option<Offset> {
 }
 
 /// A file with an entry whose events or rows are from before this offset, and that entry.
-fn find_old_entry(node: &SimNode, before: Offset, checks_parts: bool) -> Option<(PathBuf, EntryHeader)> {
+fn find_old_entry(node: &SimNode, before: Offset) -> Option<(PathBuf, EntryHeader)> {
     let batcher = &node.serving()?.batcher;
-    let tables =
-        batcher.producers().stored(ServiceKind::Tables).filter(|_| checks_parts).map(|tables| tables.id);
+    let tables = batcher.producers().stored(ServiceKind::Tables).map(|tables| tables.id);
     let is_old_part = |bytes: &[u8]| {
         let part = EntryView::parse(bytes).ok().and_then(|(entry, _)| Some(entry.state_part().ok()?.0));
         part.is_some_and(|part| Some(part.id) == tables && !part.is_last() && part.next_offset < before)
@@ -61,9 +60,7 @@ impl Cluster {
             return Ok(());
         };
         node.checked_erasures = before;
-        // A node knows only of the parts that were written under the newest cluster version.
-        let checks_parts = !self.shape.has_upgrades;
-        let Some((path, old)) = find_old_entry(node, before, checks_parts) else { return Ok(()) };
+        let Some((path, old)) = find_old_entry(node, before) else { return Ok(()) };
         let what = format!(
             "node {} reports the erasure before offset {before} as done, but {} has the entry {}",
             node.id,

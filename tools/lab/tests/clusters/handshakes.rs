@@ -19,12 +19,12 @@ use crate::cluster::{LIMIT, TestCluster, run, wait_for};
 use crate::hostile::{answers, counter, first_settings, peer_hello};
 
 const GROUP: GroupId = GroupId(0);
-/// The flags in the hellos of the released programs.
-const RELEASE_0_4: HelloFlags = HelloFlags::from_bits(0x00ff_ffff);
-const RELEASE_0_5: HelloFlags = HelloFlags::from_bits(0x2fff_ffff);
-const RELEASE_0_5_HELD_AT_8: HelloFlags = HelloFlags::from_bits(0x2eff_ffff);
+/// The hellos of the released programs. Release 0.6 offers the same as 0.5 if it is held at cluster version 9.
+const RELEASED_FLAGS: HelloFlags = HelloFlags::from_bits(0x2fff_ffff);
+const RELEASE_0_5: ProtocolOffer = ProtocolOffer::chosen(1, RELEASED_FLAGS);
+const RELEASE_0_6: ProtocolOffer = ProtocolOffer { protocol_max: 10, ..RELEASE_0_5 };
 const OLD_PEER: &str =
-    "node 2 is older than release 0.5; upgrade it, or remove cluster_version_max from its settings";
+    "node 2 is older than release 0.6; upgrade it, or remove cluster_version_max from its settings";
 
 fn client_hello(offer: ProtocolOffer) -> Vec<u8> {
     let hello = ClientHello { offer, purpose: Purpose::Publisher, cluster_id: ClusterId(0), name: "x" };
@@ -53,9 +53,9 @@ fn reply_once(listener: &TcpListener, reply: &[u8]) {
 #[test]
 fn unsupported_clients_are_refused() {
     let cluster = TestCluster::start(1);
-    let much_newer = ProtocolOffer { protocol_min: 11, protocol_max: 12, ..ProtocolOffer::OURS };
+    let much_newer = ProtocolOffer { protocol_min: 12, protocol_max: 13, ..ProtocolOffer::OURS };
     for (offer, expected) in [
-        (ProtocolOffer::chosen(1, RELEASE_0_4), "this client is older than release 0.5; upgrade it"),
+        (RELEASE_0_5, "this client is older than release 0.6; upgrade it"),
         (much_newer, "this node is too old for this client; upgrade the nodes"),
     ] {
         let answers = answers(cluster.nodes[0].client, &client_hello(offer));
@@ -77,7 +77,7 @@ fn clients_of_the_previous_release_are_counted() {
         wait_for("the count", || (counter(&cluster, 0, "clients_previous_protocol") == count).then_some(()))
     };
     let mut client = TcpStream::connect(cluster.nodes[0].client).unwrap();
-    client.write_all(&client_hello(ProtocolOffer::chosen(1, RELEASE_0_5))).unwrap();
+    client.write_all(&client_hello(RELEASE_0_6)).unwrap();
     wait_for_count(1);
     drop(client);
     wait_for_count(0);
@@ -89,7 +89,7 @@ fn client_refuses_an_old_node() {
     let server = listener.local_addr().unwrap().to_string();
     let accept = ClientHelloAccept {
         protocol: 1,
-        flags: RELEASE_0_4,
+        flags: RELEASED_FLAGS,
         cluster_id: ClusterId(1),
         node_id: NodeId(1),
         leader_id: Some(NodeId(1)),
@@ -105,7 +105,7 @@ fn client_refuses_an_old_node() {
     let node = std::thread::spawn(move || reply_once(&listener, &reply));
     run(&["subscribe", "--servers", &server])
         .expect_code(1)
-        .expect_line("this node is older than release 0.5; upgrade the nodes");
+        .expect_line("this node is older than release 0.6; upgrade the nodes");
     node.join().unwrap();
 }
 
@@ -117,21 +117,19 @@ fn unsupported_peers_are_refused() {
     });
     assert_eq!(cluster.nodes[1].stop(), Some(0));
     let hello = peer_hello(&cluster);
-    let encode = |flags| {
+    let encode = |offer| {
         let mut bytes = Vec::new();
-        PeerHello { offer: ProtocolOffer::chosen(1, flags), ..hello }.encode(&mut bytes);
+        PeerHello { offer, ..hello }.encode(&mut bytes);
         bytes
     };
-    for flags in [RELEASE_0_4, RELEASE_0_5_HELD_AT_8] {
-        assert_eq!(
-            refusal_of_peer(&cluster, &encode(flags)),
-            (RefuseCode::ProtocolRange, OLD_PEER.to_owned())
-        );
-    }
-    let (code, text) = refusal_of_peer(&cluster, &encode(RELEASE_0_5));
+    assert_eq!(
+        refusal_of_peer(&cluster, &encode(RELEASE_0_5)),
+        (RefuseCode::ProtocolRange, OLD_PEER.to_owned())
+    );
+    let (code, text) = refusal_of_peer(&cluster, &encode(RELEASE_0_6));
     assert_eq!(code, RefuseCode::ClusterVersionMismatch);
     assert!(
-        text.starts_with("the cluster uses version 10, which node 2 does not support; upgrade that node"),
+        text.starts_with("the cluster uses version 11, which node 2 does not support; upgrade that node"),
         "{text}"
     );
 
@@ -141,11 +139,10 @@ fn unsupported_peers_are_refused() {
     frame.finish();
     assert_eq!(
         refusal_of_peer(&cluster, &first_release).1,
-        "that node is older than release 0.5; upgrade it"
+        "that node is older than release 0.6; upgrade it"
     );
 }
 
-/// An old node accepts each hello with protocol 1, so only its reply shows its release.
 #[test]
 fn reply_of_an_old_peer_is_refused() {
     let mut cluster =
@@ -155,7 +152,7 @@ fn reply_of_an_old_peer_is_refused() {
     let PeerHello { incarnation, start, .. } = peer_hello(&cluster);
     let accept = PeerHelloReply::Accept {
         protocol: 1,
-        flags: RELEASE_0_4,
+        flags: RELEASED_FLAGS,
         node_id: NodeId(2),
         incarnation,
         start,
@@ -179,10 +176,10 @@ fn node_is_not_held_below_the_previous_release() {
     let node = &mut cluster.nodes[0];
     assert_eq!(node.stop(), Some(0));
     let settings = std::fs::read_to_string(node.config()).unwrap();
-    std::fs::write(node.config(), settings.replace("cluster_version_max = 9", "cluster_version_max = 8"))
+    std::fs::write(node.config(), settings.replace("cluster_version_max = 10", "cluster_version_max = 9"))
         .unwrap();
     node.start();
-    node.wait_log("cluster_version_max has no effect, because the cluster already uses version 9");
+    node.wait_log("cluster_version_max has no effect, because the cluster already uses version 10");
     assert_eq!(node.stop(), Some(0));
 
     // A new log has version 1.
@@ -192,6 +189,6 @@ fn node_is_not_held_below_the_previous_release() {
     let before = hard_state();
     run(&["node", "--config", node.config()])
         .expect_code(2)
-        .expect_line("cluster_version_max is 8, but this release needs at least 9; remove the setting");
+        .expect_line("cluster_version_max is 9, but this release needs at least 10; remove the setting");
     assert_eq!(hard_state(), before, "each start changes this file");
 }

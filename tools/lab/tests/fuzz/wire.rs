@@ -15,8 +15,8 @@ use tercet::protocol::frame::{
     read_frame, split_frame,
 };
 use tercet::protocol::peer::{
-    AppendHeader, PeerFrame, decode_frame, decode_peer_frame, encode_append_header, encode_checkpoint_header,
-    encode_message, encode_repair_header, encode_report,
+    AppendHeader, PeerFrame, decode_peer_frame, encode_append_header, encode_checkpoint_header,
+    encode_message, encode_repair_header,
 };
 use tercet::raft::Message;
 
@@ -164,11 +164,6 @@ pub fn peer_message(bytes: &[u8]) {
         if let Ok(read) = decoded {
             assert_eq!(encode_peer(&read, &frame), bytes, "{read:?} has one encoding");
         }
-        if let Ok(PeerFrame::Report { group, report }) = decode_frame(Protocol::Previous, frame) {
-            let mut again = Vec::new();
-            encode_report(Protocol::Previous, &report, group, &mut again);
-            assert_eq!(again, bytes, "{report:?} has one encoding in the previous protocol");
-        }
     });
 }
 
@@ -218,7 +213,6 @@ pub fn client_message(bytes: &[u8]) {
         let has_addresses = frame.header.kind == kind::ADD_MEMBER;
         let limit = if has_addresses { ADDRESS_BYTES_MAX } else { 0 };
         let decoded = with_memory_limit("a client's frame", limit, || ClientMessage::decode(frame));
-        previous_request(frame);
         let Ok(message) = decoded else { return };
         let mut again = Vec::new();
         message.encode(frame.header.group, &mut again);
@@ -231,17 +225,6 @@ pub fn client_message(bytes: &[u8]) {
             events(publish);
         }
     });
-}
-
-/// The previous protocol has several forms of some messages, so the bytes may change, but the message may not.
-fn previous_request(frame: Frame<'_>) {
-    let decoded =
-        with_memory_limit("a client's frame", ADDRESS_BYTES_MAX, || Protocol::Previous.decode_request(frame));
-    let Ok(message) = decoded else { return };
-    let mut again = Vec::new();
-    Protocol::Previous.encode_request(&message, frame.header.group, &mut again);
-    let (frame, _) = split_frame(&again).expect("a valid frame").expect("a whole frame");
-    assert_eq!(Protocol::Previous.decode_request(frame), Ok(message));
 }
 
 fn events(publish: &Publish<'_>) {

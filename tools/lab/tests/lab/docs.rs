@@ -1,11 +1,14 @@
-//! Reads the pages in `docs/` and their hex dumps.
+//! Reads the pages in `docs/` and the hex dumps in `dumps/`.
 
 #![allow(dead_code, reason = "each test program uses its own part")]
 
 use std::path::{Path, PathBuf};
 
-pub const STORED_DUMPS: &str = "internals/stored-dumps.md";
-pub const MESSAGE_DUMPS: &str = "internals/message-dumps.md";
+// Like the names of pages, these are relative to `docs/`.
+pub const STORED_DUMPS: &str = "../tools/lab/tests/lab/dumps/stored.md";
+pub const MESSAGE_DUMPS: &str = "../tools/lab/tests/lab/dumps/messages.md";
+/// The messages of the previous release. Replace the file at a release, and never edit it.
+pub const RELEASED_DUMPS: &str = "../tools/lab/tests/lab/dumps/messages-0.6.0.md";
 
 pub fn path(page: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)

@@ -1,10 +1,10 @@
-//! Decodes and encodes the hex dump of every message of `docs/internals/NETWORK_PROTOCOL.md`, and compares the bytes.
+//! Decodes and encodes the hex dump of every message in `dumps/`, and compares the bytes.
 //!
 //! After a deliberate change of a layout, `TERCET_WRITE_DOCS=1 cargo test --test lab network_protocol_docs` writes new
 //! dumps. Check the difference before you commit it.
 
 use crate::docs;
-use crate::docs::{MESSAGE_DUMPS, grouped};
+use crate::docs::{MESSAGE_DUMPS, RELEASED_DUMPS, grouped};
 use crate::message_samples::{GROUP, encode_peer, samples};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -14,7 +14,7 @@ use tercet::protocol::client::{
     PUBLISH_EVENTS_MAX, ServerMessage,
 };
 use tercet::protocol::frame::{Frame, HELLO_FRAME_BYTES_MAX, Protocol, TEXT_BYTES_MAX, kind, split_frame};
-use tercet::protocol::peer::{APPEND_ENTRIES_MAX, PeerFrame, decode_frame, decode_peer_frame, encode_report};
+use tercet::protocol::peer::{APPEND_ENTRIES_MAX, decode_peer_frame};
 
 const PAGE: &str = "internals/NETWORK_PROTOCOL.md";
 
@@ -64,29 +64,18 @@ fn every_message_matches_its_dump() {
     assert!(missing.is_empty(), "{MESSAGE_DUMPS} has no dump of {missing:?}");
 }
 
-/// The dumps of the previous release, relative to `docs/`.
-const RELEASED_DUMPS: &str = "../tools/lab/tests/lab/released/message-dumps.md";
-/// These dumps show forms that the previous release sends only to still older nodes.
-const UNSENT: [&str; 3] = ["list_consumers", "open_consumer", "read_table"];
-
 fn convert_and_back(frame: Frame<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     match frame.header.kind {
-        0x00..0x40 => match decode_frame(Protocol::Previous, frame).expect("a peer's frame") {
-            PeerFrame::Report { group, report } => {
-                encode_report(Protocol::Previous, &report, group, &mut out)
-            }
-            other => return encode_peer(&other),
-        },
+        0x00..0x40 => return decode_and_encode(frame),
         0x40..0x80 => {
             let message = Protocol::Previous.decode_request(frame).expect("a client's frame");
             Protocol::Previous.encode_request(&message, GROUP, &mut out);
         }
-        kind::PRODUCER_OPENED | kind::CONSUMER_OPENED | kind::STATUS_REPLY => {
+        _ => {
             let message = Protocol::Previous.decode_reply(frame).expect("a node's frame");
             Protocol::Previous.encode_reply(&message, GROUP, &mut out);
         }
-        _ => return decode_and_encode(frame),
     }
     out
 }
@@ -95,7 +84,7 @@ fn convert_and_back(frame: Frame<'_>) -> Vec<u8> {
 fn previous_protocol_has_the_released_bytes() {
     let dumps = docs::hex_dumps(RELEASED_DUMPS);
     assert!(dumps.len() > 100);
-    for (name, bytes) in dumps.iter().filter(|(name, _)| !UNSENT.contains(&name.as_str())) {
+    for (name, bytes) in &dumps {
         let (frame, _) = split_frame(bytes).expect("a valid frame").expect("a complete frame");
         assert_eq!(&convert_and_back(frame), bytes, "{name}");
     }
@@ -109,30 +98,7 @@ fn previous_release_knows_each_message() {
     let released =
         BTreeSet::from_iter(docs::hex_dumps(RELEASED_DUMPS).iter().map(|(_, bytes)| kind_of(bytes)));
     let unknown = Vec::from_iter(kind::ALL.iter().filter(|(kind, _)| !released.contains(kind)));
-    // `ids` and `binding` only answer the new requests.
-    assert_eq!(
-        Vec::from_iter(unknown.iter().map(|(_, name)| *name)),
-        [
-            "state_vote",
-            "publish_part",
-            "change_ids",
-            "list_ids",
-            "get_binding",
-            "call",
-            "compare_states",
-            "ids",
-            "binding",
-            "replies",
-            "states_compared"
-        ]
-    );
-    let new =
-        ["change_ids (rule)", "list_ids", "get_binding", "open_consumer (rewind)", "open_consumer (rebind)"];
-    for (_, bytes) in samples().iter().filter(|(name, _)| new.contains(&name.as_str())) {
-        let (frame, _) = split_frame(bytes).expect("a valid frame").expect("a complete frame");
-        let message = Protocol::Current.decode_request(frame).expect("a client's frame");
-        assert!(Protocol::Previous.explain_unknown_request(&message).is_some(), "{message:?}");
-    }
+    assert!(unknown.is_empty(), "{unknown:?}");
 }
 
 #[test]

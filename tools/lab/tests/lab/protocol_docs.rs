@@ -1,4 +1,4 @@
-//! Compares `docs/internals/PROTOCOL.md` and `docs/internals/stored-dumps.md` with the code. With `TERCET_WRITE_DOCS=1`, it writes the tables.
+//! Compares `docs/internals/PROTOCOL.md` and `dumps/stored.md` with the code. With `TERCET_WRITE_DOCS=1`, it writes the tables.
 
 use tercet::base::checksum::fold64;
 use tercet::base::ids::{

@@ -121,7 +121,7 @@ impl Keep<'_> {
 pub fn keep_earlier_topics(gateway: &Gateway, account: &Account) -> Result<(), Refusal> {
     let mut result = Ok(());
     for (topic, created) in unless_refused(account.created.list())?.unwrap_or_default() {
-        let Some(created) = created.ok().filter(|created| created.is_of_previous_release) else { continue };
+        let Some(created) = created.ok().filter(|created| created.may_lack_rule) else { continue };
         let settings = &created.settings;
         if settings::rule_age_ns(&topic, settings).is_none() {
             continue;

@@ -17,8 +17,8 @@ use crate::agent::batcher::peers::Peers;
 use crate::base::ids::{Incarnation, LogIndex, NodeId, TERMS_SKIPPED};
 use crate::base::limits::NODES_MAX;
 use crate::entry::{
-    CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Configuration, Entry, JUMPS_SINCE, Member, MemberAddresses,
-    SealContext, encode_noop,
+    CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Configuration, Entry, Member, MemberAddresses, SealContext,
+    encode_noop,
 };
 use crate::protocol::client::{ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow};
 use crate::protocol::frame::Protocol;
@@ -51,16 +51,11 @@ impl Members {
         }
         let mut next = self.complete(newest.clone(), peers, cx);
         let SealContext { index, base_offset: first, timestamp_unix_ns, .. } = *context;
-        if follows_loss && next.cluster_version >= JUMPS_SINCE {
+        if follows_loss {
             Arc::make_mut(&mut next.history).jump_to_time(index, first, timestamp_unix_ns);
             let next_offset = next.history.last_jump_end();
             tracing::info!(
                 "events from offset {first} on may be lost, so new events begin at offset {next_offset}"
-            );
-        } else if follows_loss {
-            tracing::warn!(
-                "offsets can't jump in cluster version {}, so new events get the offsets of lost ones, from {first} on",
-                next.cluster_version
             );
         }
         self.configurations.encode_next(context, &next)

@@ -12,8 +12,7 @@ use crate::base::ids::Offset;
 use crate::base::limits::STORED_FILTER_BYTES_MAX;
 use crate::base::shell::shell_word;
 use crate::entry::{
-    Binding, OpenProducer, Passing, RETRY_SUFFIX, TopicFilter, consumer_of, encode_open_producer,
-    validate_topic,
+    Binding, OpenProducer, Passing, TopicFilter, consumer_of, encode_open_producer, validate_topic,
 };
 use crate::protocol::client::{ConsumerBinding, Opening, RequestErrorCode, ServerMessage};
 
@@ -55,24 +54,15 @@ fn check_binding(binding: Binding<&str>) -> Result<(), String> {
 }
 
 impl<C: Clock> Publishing<C> {
-    /// `takes_retries`: the client receives retried dead letters.
-    pub fn take_opening(
-        &mut self,
-        reply_to: ReplyTo,
-        name: &str,
-        opening: Opening<'_>,
-        takes_retries: bool,
-        cx: &mut Context,
-    ) {
+    pub fn take_opening(&mut self, reply_to: ReplyTo, name: &str, opening: Opening<'_>, cx: &mut Context) {
         if !accepts_events(cx) {
             return cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
         }
-        let is_protected = self.producers.protects_bindings();
         let bind = |filter, table| Binding {
             filter: if str::is_empty(filter) { "*" } else { filter },
             table,
-            is_protected,
-            takes_retries: takes_retries && is_protected,
+            is_protected: true,
+            takes_retries: true,
         };
         let reset = |position, passing| OpenProducer { consumer: Some(position), passing, ..name.into() };
         let taken = match opening {
@@ -142,29 +132,7 @@ impl<C: Clock> Publishing<C> {
         let mismatch = stored
             .filter(|stored| stored.is_protected)
             .and_then(|stored| explain_mismatch(consumer_of(name), stored, binding));
-        if stored.is_some_and(|stored| stored.takes_retries)
-            && !binding.takes_retries
-            && self.has_retried(name)
-        {
-            let consumer = consumer_of(name);
-            return Err(format!(
-                "this program would skip the retried dead letters of consumer '{consumer}'; use the library of the nodes' release. If \
-                 it has handled all retries, you can instead run `tercet producer delete {}`",
-                shell_word(format!("{consumer}{RETRY_SUFFIX}"))
-            ));
-        }
         mismatch.map_or(Ok(()), Err)
-    }
-
-    /// Whether the consumer has retries that only it gets. Like them, the sums of a producer begin with cluster version 10.
-    fn has_retried(&self, name: &str) -> bool {
-        let retrying = self.producers.find(&format!("{}{RETRY_SUFFIX}", consumer_of(name)));
-        retrying.is_some_and(|known| {
-            self.producers
-                .marks_of(known.id)
-                .first()
-                .is_some_and(|first| first.next_sequence < known.next_sequence)
-        })
     }
 
     fn check_reset(&self, name: &str, position: Offset) -> Result<(), String> {
@@ -212,12 +180,6 @@ impl<C: Clock> Publishing<C> {
         self.reply_after_openings(reply_to, last_index, cx);
     }
 
-    /// Whether this producer belongs to a consumer or a service whose retries go only to itself.
-    pub fn has_retries_of(&self, producer: &str) -> bool {
-        let is_consumer = |name| !self.list_partitions(name).is_empty();
-        self.producers.protects_bindings() && producer.strip_suffix(RETRY_SUFFIX).is_some_and(is_consumer)
-    }
-
     pub fn describe_binding(&self, reply_to: ReplyTo, name: &str, cx: &mut Context) {
         let ReplyTo { connection, request_id } = reply_to;
         if !cx.raft.is_leader() {
@@ -229,10 +191,8 @@ impl<C: Clock> Publishing<C> {
             return cx.refuse(reply_to, RequestErrorCode::UnknownConsumer, "no consumer has this name");
         };
         let Binding { filter, table, .. } = self.producers.binding_of(first.id);
-        let takes_retries = match first.is_service {
-            true => self.producers.protects_bindings(),
-            false => partitions.iter().all(|known| self.producers.binding_of(known.id).takes_retries),
-        };
+        let takes_retries = first.is_service
+            || partitions.iter().all(|known| self.producers.binding_of(known.id).takes_retries);
         let replays = partitions.iter().map(|known| known.consumer.unwrap_or_default().replay).collect();
         let binding =
             Box::new(ConsumerBinding { filter: filter.into(), table: table.into(), takes_retries, replays });

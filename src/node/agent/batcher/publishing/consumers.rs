@@ -208,8 +208,7 @@ impl<C: Clock> Publishing<C> {
             position,
             attempts,
         };
-        let is_outage = (is_outage && self.producers.stores_outages()).into();
-        let details = PositionDetails { is_outage, ..PositionDetails::default() };
+        let details = PositionDetails { is_outage: is_outage.into(), ..PositionDetails::default() };
         self.batch.positions.add(AdvanceItem { to, details }, cx.now_ns + cx.settings.batch.delay_max_ns);
         let request = WaitingRequest::Advance { request_id: reply_to.request_id, first_offset: Offset::ZERO };
         self.reply_after_positions(reply_to.connection, request, cx);

@@ -138,7 +138,7 @@ pub struct Publishing<C> {
     pub puts: Puts,
     /// The first event that no node's service has applied.
     service_position: Offset,
-    /// The rules of the newest configuration, whose erasures apply to new dead letters. They are empty before cluster version 10.
+    /// The rules of the newest configuration, whose erasures apply to new dead letters.
     rules: Arc<ArchiveRules>,
     /// For the newest rules, as of the last dead letter or retry.
     erasures: KeepFilter,
@@ -572,13 +572,6 @@ impl<C: Clock> Publishing<C> {
         if let Err(error) = self.producers.note_appended(&entry.view()) {
             cx.control.fail(Fatal::Unknown(format!("cannot use the entry at {}: {error}", entry.id())));
         }
-        if entry.header().kind == EntryKind::Configuration {
-            self.limit_batch(cx);
-        }
-    }
-
-    fn limit_batch(&mut self, cx: &Context) {
-        self.batch.events.set_events_max(cx.settings.batch.events_max.min(self.producers.entry_events_max()));
     }
 
     /// Drops the overlay, because a truncation has removed uncommitted entries.
@@ -599,7 +592,6 @@ impl<C: Clock> Publishing<C> {
             self.note_appended(entry, cx);
             index = index.next();
         }
-        self.limit_batch(cx);
         // This leader's log ends before its installed checkpoint, so it lacks committed entries.
         if last < state {
             self.stop_for_lost_checkpoint(cx);

@@ -72,9 +72,8 @@ impl<C: Clock> Publishing<C> {
         let tables = self.producers.stored(ServiceKind::Tables);
         let is_of_tables =
             tables.is_some_and(|tables| tables.id == part.id && tables.saved.next_index <= part.next_index);
-        // Such a snapshot was begun before cluster version 10, and could overwrite the majority's state.
-        let lacks_proof =
-            service.is_some() && part.is_last() && bytes.is_empty() && self.producers.has_comparisons();
+        // A node of release 0.6 has begun such a snapshot before cluster version 10. It could overwrite the majority's state.
+        let lacks_proof = service.is_some() && part.is_last() && bytes.is_empty();
         if accepts_events(cx)
             && !lacks_proof
             && (service.is_some() || is_of_tables)

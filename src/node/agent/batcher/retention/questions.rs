@@ -12,7 +12,6 @@ use crate::base::ids::Offset;
 use crate::base::limits::ENTRY_BYTES_MAX;
 use crate::entry::{ArchiveRules, NEVER, Span, Stored};
 use crate::protocol::archive::{ArchiveAnswer, MemberArchive, StoredAnswer, TopicPermissions};
-use crate::protocol::erased::list_selectors;
 use crate::stream::StepQuestion;
 
 /// The rules answer some questions. For the others, the reader must look at the files.
@@ -114,14 +113,6 @@ impl Retention {
             retention_age_ns: retention.age_ns.unwrap_or(u64::MAX),
             members: facts.raft.membership().members().map(describe).collect(),
             rules,
-        }
-    }
-
-    pub fn find_erasure(&self, topic: &str, offset: Offset, key: Option<&[u8]>) -> ArchiveAnswer {
-        let selectors = list_selectors(topic, offset, key);
-        let mut erasures = self.rules().erasures.iter();
-        ArchiveAnswer::Erased {
-            is_erased: erasures.any(|it| offset < it.before && selectors.contains(&it.selector)),
         }
     }
 

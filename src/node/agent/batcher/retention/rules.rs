@@ -9,7 +9,7 @@ use super::{Retention, erasures, redundancy};
 use crate::agent::batcher::context::Refusal;
 use crate::archive::changes::{self, Keep, Place};
 use crate::base::ids::Offset;
-use crate::entry::{ArchiveRules, Configuration, Erasure, HIDING_SINCE, Span};
+use crate::entry::{ArchiveRules, Configuration, Erasure, Span};
 use crate::protocol::archive::{ArchiveChange, ErasureHash, join_selector};
 use crate::protocol::client::RequestErrorCode;
 use crate::protocol::erased::Erased;
@@ -26,10 +26,6 @@ fn needs_history(facts: &Facts<'_>) -> bool {
     let newest = facts.newest;
     let is_full = newest.archive.erasures.len() >= facts.erasure_limits.records_max;
     is_full && newest.archive.history.is_none()
-}
-
-fn has_deletions(facts: &Facts<'_>) -> bool {
-    facts.newest.cluster_version >= HIDING_SINCE
 }
 
 impl Retention {
@@ -121,7 +117,7 @@ impl Retention {
                 let selector = join_selector(selector);
                 let erasure = Erasure { topic_crc, selector, before: place.next_offset, since: place.index };
                 let limits = facts.erasure_limits;
-                let room = limits.records_max + if has_deletions(facts) { limits.deletions_max } else { 0 };
+                let room = limits.records_max + limits.deletions_max;
                 return self.add_erasure(next, erasure, room, place, facts);
             }
             ArchiveChange::DeleteTopic { topic, before } => {
@@ -145,12 +141,6 @@ impl Retention {
         place: Place,
         facts: &Facts<'_>,
     ) -> Result<ArchiveRules, Refusal<RequestErrorCode>> {
-        if !has_deletions(facts) {
-            let text = format!(
-                "deleting a topic needs cluster version {HIDING_SINCE}; upgrade all nodes, and remove `cluster_version_max`"
-            );
-            return Err(Refusal { code: RequestErrorCode::NeedsUpgrade, text });
-        }
         if before > place.next_offset {
             let text = format!("the log ends before offset {before}");
             return Err(Refusal { code: RequestErrorCode::BadFilter, text });

@@ -4,11 +4,11 @@
 //! may be at another leader, because a leader without a working service transfers its leadership.
 
 use super::{Services, View};
-use crate::agent::batcher::context::{Refusal, explain_old_version};
+use crate::agent::batcher::context::Refusal;
 use crate::base::service::ServiceCondition;
 use crate::base::text::shown;
-use crate::entry::{COMPARISONS_SINCE, Proof};
-use crate::protocol::client::PublishErrorCode::{self, NeedsUpgrade, NoService, ServiceNotReady};
+use crate::entry::Proof;
+use crate::protocol::client::PublishErrorCode::{self, NoService, ServiceNotReady};
 
 impl Services {
     pub fn obstacle_to_calls(&mut self, name: &str, view: &View<'_>) -> Option<Refusal<PublishErrorCode>> {
@@ -28,9 +28,6 @@ impl Services {
         let (code, text) = match stored {
             _ if !view.cx.has_applied_own_term() => {
                 (ServiceNotReady, "the new leader has not committed an entry yet".to_owned())
-            }
-            _ if !self.is_compared(view) => {
-                (NeedsUpgrade, explain_old_version("calls", COMPARISONS_SINCE, view.cluster_version()))
             }
             None if begins || is_starting => (ServiceNotReady, "the service is about to begin".to_owned()),
             None => (

@@ -102,9 +102,8 @@ impl Services {
     /// the other kind of service.
     pub fn arrange_save(&mut self, report: &mut ServiceReport, other: Option<LogClaim>, view: &View<'_>) {
         self.pace_save(other, view);
-        if self.is_compared(view) {
-            // A `compare` entry names the saver. A snapshot from before cluster version 10 can't become valid any more.
-            self.local.iter_mut().for_each(LocalService::drop_uncompared_save);
+        if self.kind == ServiceKind::Program {
+            // A `compare` entry names its saver.
             return;
         }
         let own = view.cx.settings.node_id;

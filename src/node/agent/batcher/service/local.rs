@@ -217,11 +217,6 @@ impl LocalService {
         self.rings.progress.has_file_before(index)
     }
 
-    pub(super) fn drop_uncompared_save(&mut self) {
-        self.save_at = None;
-        self.save.take_if(|save| save.proof == Some(Proof::NotCompared));
-    }
-
     fn wake(&mut self) {
         if std::mem::take(&mut self.needs_wake) && self.takes_entries() {
             self.rings.wake.notify();

@@ -141,10 +141,6 @@ impl View<'_> {
         self.producers.stored(self.kind)
     }
 
-    fn cluster_version(&self) -> u32 {
-        self.members.configurations().newest().cluster_version
-    }
-
     fn lacks_state(&self) -> bool {
         service_start(self.kind, self.producers, self.boundaries) < self.boundaries.log_start().index
     }
@@ -367,10 +363,10 @@ impl Services {
         self.reports(view).map(|(_, report)| report.offset).max().unwrap_or_default().next()
     }
 
-    pub fn send_report(&mut self, report: ServiceReport, is_compared: bool, peers: &mut Peers, cx: &Context) {
+    pub fn send_report(&mut self, report: ServiceReport, peers: &mut Peers, cx: &Context) {
         let last = std::mem::replace(&mut self.report, report);
         // The vote goes first. Otherwise this node would seem to have passed a comparison without one.
-        if is_compared {
+        if self.kind == ServiceKind::Program {
             self.send_vote(peers, cx);
         }
         let Self { report, next_report_ns, .. } = self;

@@ -7,12 +7,11 @@
 use super::space::{LogClaim, Space};
 use super::votes::{RoundResult, is_busy};
 use super::{Services, View};
-use crate::agent::batcher::context::explain_old_version;
 use crate::agent::service::replaces_outvoted;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Offset, Term};
 use crate::base::service::{Agreement, ServiceCondition};
-use crate::entry::{COMPARISONS_SINCE, Comparison};
+use crate::entry::Comparison;
 use crate::protocol::client::CompareRequest;
 use crate::protocol::peer::ServiceReport;
 use crate::stream::StoredService;
@@ -139,8 +138,7 @@ impl Services {
                 && round.comparison.except != Comparison::NOBODY
                 && votes.last_result.as_ref().is_none_or(|result| result.index < round.index)
         });
-        self.is_compared(view)
-            && raft.is_leader()
+        raft.is_leader()
             && view.confirmed_commit().is_some()
             && !is_in_flight
             && self.votes.round.as_ref().is_none_or(|round| round.is_settled)
@@ -220,13 +218,6 @@ impl Services {
     ) -> Result<RoundResult, NotCompared> {
         if !view.cx.has_applied_own_term() {
             return Err(NotCompared::Waiting("there is no leader"));
-        }
-        if !self.is_compared(view) {
-            return Err(NotCompared::Failed(explain_old_version(
-                "comparisons",
-                COMPARISONS_SINCE,
-                view.cluster_version(),
-            )));
         }
         if view.stored().is_none() {
             return Err(NotCompared::Failed("the cluster has no service".to_owned()));

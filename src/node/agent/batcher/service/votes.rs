@@ -110,11 +110,6 @@ pub(super) fn is_busy((node, report): (NodeId, &ServiceReport)) -> bool {
 }
 
 impl Services {
-    /// Whether this is a program's service in a cluster that compares states.
-    pub(super) fn is_compared(&self, view: &View<'_>) -> bool {
-        self.kind == ServiceKind::Program && view.producers.has_comparisons()
-    }
-
     fn own_vote_report(&self) -> VoteReport {
         use ServiceCondition::{LacksState, None, Refused};
         VoteReport {
@@ -161,7 +156,7 @@ impl Services {
 
     /// Counts the votes of the newest round, and draws this node's conclusions.
     pub fn count_votes(&mut self, view: &View<'_>) {
-        let stored = view.stored().filter(|_| self.is_compared(view));
+        let stored = view.stored();
         let Some(mut round) =
             self.votes.round.take().filter(|round| stored.is_some_and(|it| it.id == round.comparison.id))
         else {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{End, Invariant};
 use crate::sim::workload::{Ack, body_of, id_of, input_of, is_consumer, producer_name, topic_of};
 use tercet::base::ids::{Offset, ProducerId, Sequence};
-use tercet::entry::{Configuration, ID_ATTRIBUTE, IDS_MAX_SINCE, INPUT_ATTRIBUTE, IdRule, SUMS_SINCE};
+use tercet::entry::{Configuration, ID_ATTRIBUTE, INPUT_ATTRIBUTE, IdRule};
 use tercet::protocol::client::AckKind;
 
 /// A topic and an id.
@@ -31,8 +31,7 @@ impl Content {
 struct Stored {
     id: Id,
     source: Source,
-    /// `None`: the cluster version had no sums.
-    content: Option<Content>,
+    content: Content,
     log_time_ns: u64,
     /// The place of the configuration in force.
     configuration: usize,
@@ -110,8 +109,7 @@ impl Invariant for Ids {
             // After a long time, the cluster may know only a later event with the same id.
             let is_forgotten = || stored.range(..offset).any(|(_, event)| event.source == own);
             let content = Content::new(input_of(*producer, *sequence), &body_of(*producer, *sequence));
-            let differs =
-                stored.get(offset).map(|event| event.content.as_ref().is_some_and(|first| *first != content));
+            let differs = stored.get(offset).map(|event| event.content != content);
             if differs.is_some_and(|differs| differs != (*kind == AckKind::IdReused)) {
                 return Err(format!(
                     "p{producer} sequence {sequence} is wrongly {kind:?} for the event at offset {offset}"
@@ -136,42 +134,11 @@ fn rule_of<'a>(configuration: &'a Configuration, topic: &str) -> Option<&'a IdRu
     configuration.id_rules.rules.iter().find(|rule| rule.pattern == topic)
 }
 
-/// The table of ids before cluster version 10, as a simple list.
-#[derive(Default)]
-struct CountedIds {
-    rows_max: usize,
-    own_max: usize,
-    remembered: Vec<(Id, ProducerId)>,
-}
-
-impl CountedIds {
-    fn configure(&mut self, configuration: &Configuration) {
-        let max = ids_max_of(configuration);
-        let has_more = configuration.cluster_version >= IDS_MAX_SINCE;
-        (self.rows_max, self.own_max) = if has_more { (max + max / 2, max) } else { (max, max.div_ceil(2)) };
-        self.remembered.drain(..self.remembered.len().saturating_sub(self.rows_max));
-    }
-
-    fn contains(&self, id: &Id) -> bool {
-        self.remembered.iter().any(|(known, _)| known == id)
-    }
-
-    fn add(&mut self, id: Id, producer: ProducerId) {
-        if self.remembered.len() == self.rows_max {
-            let own: Vec<_> = (0..self.rows_max).filter(|at| self.remembered[*at].1 == producer).collect();
-            self.remembered.remove(if own.len() >= self.own_max { own[0] } else { 0 });
-        }
-        self.remembered.push((id, producer));
-    }
-}
-
 /// Whether all configurations from the first event to the later one have promised to remember the id until then.
 fn is_promised(first: &Stored, later: &Stored, configurations: &[Configuration]) -> bool {
     let age_ns = later.log_time_ns - first.log_time_ns;
     let newer_ids = later.place_in_topic - first.place_in_topic - 1;
     configurations[first.configuration..].iter().all(|it| match rule_of(it, &first.id.0) {
-        // A row from before cluster version 10 has no topic.
-        _ if first.content.is_none() => age_ns < it.id_rules.age_ns,
         Some(rule) => age_ns < rule.age_ns,
         None => age_ns < it.id_rules.age_ns && newer_ids < ids_max_of(it),
     })
@@ -201,16 +168,9 @@ fn find_stored(end: &End) -> Result<BTreeMap<Offset, Stored>, String> {
     let mut newest = BTreeMap::<Id, Offset>::new();
     let mut counts = BTreeMap::<&str, usize>::new();
     let mut configurations = Vec::new();
-    let mut counted = CountedIds::default();
     for entry in end.log() {
-        if let Ok(configuration) = entry.configuration() {
-            if configuration.cluster_version < SUMS_SINCE {
-                counted.configure(&configuration);
-            }
-            configurations.push(configuration);
-        }
+        configurations.extend(entry.configuration().ok());
         let Ok(events) = entry.events() else { continue };
-        let has_sums = configurations.last().is_some_and(|it| it.cluster_version >= SUMS_SINCE);
         for (offset, event) in &events {
             let producer = events.producers().get(event.producer_slot).ok_or("an event has no producer")?;
             let Some(id) = event.attributes.get(ID_ATTRIBUTE).filter(|_| !is_consumer(producer.name)) else {
@@ -220,24 +180,19 @@ fn find_stored(end: &End) -> Result<BTreeMap<Offset, Stored>, String> {
             let new = Stored {
                 id: (event.topic.to_owned(), id.to_vec()),
                 source: (producer.name.to_owned(), event.sequence.0),
-                content: has_sums.then(|| Content::new(event.attributes.get(INPUT_ATTRIBUTE), event.body)),
+                content: Content::new(event.attributes.get(INPUT_ATTRIBUTE), event.body),
                 log_time_ns: entry.header().log_time_ns,
                 configuration: configurations.len() - 1,
                 place_in_topic: std::mem::replace(count, *count + 1),
             };
-            let is_remembered = newest.insert(new.id.clone(), offset).is_some_and(|first| {
-                let first = &stored[&first];
-                (first.content.is_some() || counted.contains(&new.id))
-                    && (!has_sums || is_promised(first, &new, &configurations))
-            });
+            let is_remembered = newest
+                .insert(new.id.clone(), offset)
+                .is_some_and(|first| is_promised(&stored[&first], &new, &configurations));
             if is_remembered {
                 return Err(format!("the event at offset {offset} has an id that must be remembered"));
             }
             if exceeds_reserve(&new, &stored, &configurations) {
                 return Err(format!("the event at offset {offset} exceeds the reserve of its rule"));
-            }
-            if !has_sums {
-                counted.add(new.id.clone(), producer.id);
             }
             stored.insert(offset, new);
         }

@@ -12,8 +12,8 @@ use tercet::agent::service::{AppliedOutputs, Input, Machine, load_state};
 use tercet::base::checksum::hash64;
 use tercet::base::ids::{LogIndex, Offset, Sequence};
 use tercet::entry::{
-    BLANK_LETTER_ATTRIBUTE, COMPARISONS_SINCE, Entry, EntryKind, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE,
-    LogStart, Proof, StatePart, checked_events,
+    BLANK_LETTER_ATTRIBUTE, Entry, EntryKind, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE, LogStart, Proof,
+    StatePart, checked_events,
 };
 
 #[derive(Default)]
@@ -36,13 +36,7 @@ impl Invariant for Service {
         let Some(start) = log.iter().find_map(|entry| entry.open_producer().ok()?.service) else {
             return Ok(());
         };
-        let before = log
-            .iter()
-            .take_while(|entry| entry.open_producer().ok().is_none_or(|open| open.service.is_none()));
-        let is_extended = before
-            .filter_map(|entry| entry.configuration().ok())
-            .any(|it| it.cluster_version >= COMPARISONS_SINCE);
-        let mut reference = Reference::new(log, &self.replies, start, is_extended);
+        let mut reference = Reference::new(log, &self.replies, start);
         for entry in &log[start.index.0 as usize - 1..] {
             reference.add(entry).map_err(|what| format!("entry {}: {what}", entry.index()))?;
         }
@@ -71,7 +65,6 @@ struct Reference<'a> {
     log: &'a [Entry],
     replies: &'a BTreeMap<Offset, u64>,
     machine: Machine,
-    is_extended: bool,
     /// Encoded outputs that the log doesn't have yet.
     expected: VecDeque<Vec<u8>>,
     next_output: Sequence,
@@ -82,13 +75,12 @@ struct Reference<'a> {
 }
 
 impl<'a> Reference<'a> {
-    fn new(log: &'a [Entry], replies: &'a BTreeMap<Offset, u64>, start: LogStart, is_extended: bool) -> Self {
+    fn new(log: &'a [Entry], replies: &'a BTreeMap<Offset, u64>, start: LogStart) -> Self {
         let parts = log.iter().filter_map(|entry| entry.view().state_part().ok());
         Self {
             log,
             replies,
             machine: create_machine(),
-            is_extended,
             expected: VecDeque::new(),
             next_output: Sequence(1),
             states: parts.map(|(part, _)| (part.next_index, None)).collect(),
@@ -101,7 +93,6 @@ impl<'a> Reference<'a> {
         if let Some(state) = self.states.get_mut(&entry.index()) {
             *state = Some((self.next_output, summarize(&self.machine)));
         }
-        self.is_extended |= entry.header().kind == EntryKind::Compare;
         if let Some(start) = entry.view().trim().ok().filter(|start| start.index > self.needed) {
             return Err(format!("the log starts at {}, but the service needs {}", start.index, self.needed));
         }
@@ -130,7 +121,7 @@ impl<'a> Reference<'a> {
                     producer,
                     event,
                     is_replayed: false,
-                    is_extended: self.is_extended,
+                    is_extended: true,
                 },
                 self.next_output,
             );
@@ -182,7 +173,7 @@ impl<'a> Reference<'a> {
                 found.extend_from_slice(bytes);
             }
         }
-        if (proof == Proof::NotCompared) == self.is_extended {
+        if proof == Proof::NotCompared {
             return Err(format!("a state counts with the proof {proof:?}"));
         }
         let mut machine = create_machine();

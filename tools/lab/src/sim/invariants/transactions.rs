@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use tercet::base::ids::LogIndex;
-use tercet::entry::{Entry, ID_ATTRIBUTE, SUMS_SINCE};
+use tercet::entry::{Entry, ID_ATTRIBUTE};
 use tercet::{Committed, Error};
 
 /// The table that transactions write.
@@ -78,8 +78,6 @@ struct Stored {
     ids: BTreeMap<u64, Vec<u8>>,
     /// No configuration forgets an id before this many others have followed it.
     remembered_ids: usize,
-    /// The first offset of a cluster version with sums.
-    sums_from: Option<u64>,
     /// The calls by the offsets of their first writes.
     calls: BTreeMap<u64, usize>,
 }
@@ -94,9 +92,6 @@ impl Stored {
         let least_limit = limits.filter(|limit| *limit > 0).min().unwrap_or(0);
         let mut stored = Self { remembered_ids: least_limit as usize / 2, ..Self::default() };
         for entry in log {
-            if entry.configuration().is_ok_and(|it| it.cluster_version >= SUMS_SINCE) {
-                stored.sums_from.get_or_insert(entry.header().base_offset.0);
-            }
             let Ok(events) = entry.events() else { continue };
             for (offset, event) in &events {
                 let offset = offset.0;
@@ -125,10 +120,6 @@ impl Stored {
     fn holds_after(&self, call: &Call, offset: u64) -> bool {
         let version_of = |key: &u8| *self.versions.get(key)?.range(..=offset).next_back()?.1;
         call.conditions.iter().all(|(key, version)| version_of(key) == *version)
-    }
-
-    fn has_sum(&self, offset: u64) -> bool {
-        self.sums_from.is_some_and(|first| first <= offset)
     }
 
     fn has_id(&self, call: &Call, offsets: Range<u64>) -> bool {
@@ -169,8 +160,7 @@ impl Stored {
             changes.map(|(offset, _)| *offset).filter(|offset| !self.holds_after(call, *offset)).min();
         let broken_at = broken_at.ok_or("it got a conflict although its conditions held")?;
         let is_remembered = self.ids.range(during).count() < self.remembered_ids;
-        // Before cluster version 10, an id counts only in the topic of the first write.
-        if is_remembered && self.has_sum(call.read_at) && self.has_id(call, call.read_at..broken_at + 1) {
+        if is_remembered && self.has_id(call, call.read_at..broken_at + 1) {
             return Err("it got a conflict although its id was stored before");
         }
         Ok(())
@@ -181,7 +171,7 @@ impl Stored {
         // `None`: no transaction with this id is there.
         let differs_at = |offset: u64| {
             let first = &calls[*self.calls.get(&offset).filter(|_| self.has_id(call, offset..offset + 1))?];
-            Some(self.has_sum(offset) && !call.has_writes_of(first))
+            Some(!call.has_writes_of(first))
         };
         let first_offset = self.check_writes(number, call)?;
         let Some(end) = &call.end else { return Ok(()) };

@@ -125,9 +125,7 @@ impl Tap {
                     .opened
                     .entry(owner)
                     .and_modify(|(_, most)| most.attempts = attempts.max(most.attempts));
-                // The protocol of 0.5 has one number for an announcement and for failed attempts.
-                let is_announcement =
-                    advance.suspects == Suspects::Event && self.protocol == Protocol::Current;
+                let is_announcement = advance.suspects == Suspects::Event;
                 if let Some(&(consumer, _)) = record.opened.get(&owner).filter(|_| is_announcement) {
                     let partition = usize::from(consumer - record.number);
                     record.announced.insert(partition, position);

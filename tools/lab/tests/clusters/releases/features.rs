@@ -28,7 +28,7 @@ use crate::cluster::{TERCET, TestCluster, TestNode, wait_for};
 use crate::packed::{list_files, unpack, write_if_asked};
 
 /// The version to which a leader raises old data, without waiting for other nodes.
-const RAISED_VERSION: u32 = 9;
+const RAISED_VERSION: u32 = 10;
 /// The clusters mostly wait, so several run at a time.
 const CLUSTERS_AT_ONCE: usize = 4;
 pub const TERCET_WITH_LEDGER: &[&str] = &[TERCET[0], WITH_LEDGER];

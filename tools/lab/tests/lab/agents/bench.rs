@@ -312,7 +312,6 @@ impl Bench {
                 | LogCommand::LimitSegmentAge(_)
                 | LogCommand::FreeSpace
                 | LogCommand::EndSegment
-                | LogCommand::AllowMappedTail
                 | LogCommand::Purge(_)
                 | LogCommand::Reserve(_)
                 | LogCommand::NoteReplacedLog(_) => {}

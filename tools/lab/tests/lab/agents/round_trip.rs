@@ -20,7 +20,7 @@ use tercet::agent::rings::{DeliveryRings, ReaderRings, make_rings};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{ClusterId, Epoch, GroupId, Offset, ProducerId};
 use tercet::base::net::Readiness;
-use tercet::entry::{CLUSTER_VERSION_MAX, Configuration, Durability, encode_configuration};
+use tercet::entry::{Configuration, Durability, encode_configuration};
 use tercet::log::{CatalogChange, LogStore, verify};
 use tercet::metrics::Counters;
 use tercet::protocol::client::{ClientMessage, Publish, Purpose, ServerMessage};
@@ -53,7 +53,7 @@ struct Node {
 }
 
 impl Node {
-    fn start(cluster_version_max: u32) -> Self {
+    fn start() -> Self {
         let first = Configuration { durability: Durability::Memory, ..configuration(1) };
         let disk = formatted_with(1, &encode_configuration(&context_after(None, 0), &first).unwrap());
         let mut booted = boot(disk.clone(), data_dir(), options()).unwrap();
@@ -69,8 +69,7 @@ impl Node {
         let new = NewClient { stream, purpose, protocol, cluster_id: ClusterId(0xc1), leftover: Vec::new() };
         assert!(rings.conductor.to_dispatcher.push(new).is_ok());
 
-        let mut settings = settings(booted.identity, BatcherLimits::default());
-        settings.cluster_version_max = cluster_version_max;
+        let settings = settings(booted.identity, BatcherLimits::default());
         let limits = DispatcherLimits::default();
         let mut node = Self {
             disk,
@@ -192,7 +191,7 @@ fn count_events(disk: &SimDisk) -> u64 {
 
 #[test]
 fn acknowledgement_precedes_write_and_apply() {
-    let mut node = Node::start(CLUSTER_VERSION_MAX);
+    let mut node = Node::start();
     assert_eq!(node.publish(), Some(Offset(1)));
     assert!(node.writer.store().has_staged());
     assert_eq!(node.batcher.applied_next_offset(), Offset(1));
@@ -206,7 +205,7 @@ fn acknowledgement_precedes_write_and_apply() {
 
 #[test]
 fn every_event_is_acknowledged_in_short_turns() {
-    let mut node = Node::start(CLUSTER_VERSION_MAX);
+    let mut node = Node::start();
     for offset in 1..=ROUND_TRIPS {
         assert_eq!(node.publish(), Some(Offset(offset)));
         node.counted_after_acknowledgement();
@@ -217,7 +216,7 @@ fn every_event_is_acknowledged_in_short_turns() {
 fn killed_node_keeps_events_of_its_tail() {
     // The larger numbers fill the tail several times.
     for events in [1, 2, 23, 24, 25, 60] {
-        let mut node = Node::start(CLUSTER_VERSION_MAX);
+        let mut node = Node::start();
         for _ in 0..events {
             assert!(node.publish().is_some());
             node.counted_after_acknowledgement();
@@ -234,7 +233,7 @@ fn killed_node_keeps_events_of_its_tail() {
 #[test]
 fn lost_tail_counts_as_lost_cache() {
     for is_unreadable in [false, true] {
-        let mut node = Node::start(CLUSTER_VERSION_MAX);
+        let mut node = Node::start();
         assert!(node.publish().is_some());
         let disk = node.kill();
         let tail = find_tail(&disk).unwrap();
@@ -255,14 +254,6 @@ fn joining_node_ignores_durability_before_a_restore() {
     let disk = formatted_with(1, &encode_configuration(&context_after(None, 0), &old).unwrap());
     let booted = boot_with(disk, data_dir(), options(), false, Some(&configuration(1))).unwrap();
     assert_eq!(booted.start.durability, Durability::Disk);
-}
-
-#[test]
-fn previous_cluster_version_has_no_tail() {
-    let mut node = Node::start(CLUSTER_VERSION_MAX - 1);
-    assert_eq!(node.publish(), Some(Offset(1)));
-    assert!(!node.writer.store().has_staged());
-    assert_eq!(find_tail(&node.disk), None);
 }
 
 #[test]

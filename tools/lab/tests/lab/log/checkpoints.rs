@@ -131,7 +131,6 @@ fn trim_without_recycling_deletes_the_mapped_tail() {
     let (mut store, ..) = open(disk.clone(), dir(), small().with_recycling(false)).unwrap();
     store.leave_syncs_to_reader();
     store.want_mapped_tail();
-    store.allow_mapped_tail();
     store.idle(0).unwrap();
     assert_eq!(names(&disk, "tail"), ["tail"]);
     store.request_checkpoint(order_at(&log[..35], 25));

@@ -23,7 +23,7 @@ extern "C" {
 #endif
 
 /* The version of this file. A program runs with this version of the library, and with later compatible ones. */
-#define TERCET_VERSION "0.5.0"
+#define TERCET_VERSION "0.6.0"
 /* The version of the library. */
 const char *tercet_version(void);
 
@@ -34,12 +34,16 @@ enum {
   TERCET_BAD_INPUT = -3,        /* a name, an address, a position or an event is not allowed */
   TERCET_REFUSED = -4,          /* the servers don't serve this client */
   TERCET_PUBLISHER_ENDED = -5,  /* free this publisher or consumer, and open it again */
-  TERCET_LIMIT_REACHED = -6,    /* full tables, too many producers, or acknowledgements that nobody has taken */
-  TERCET_NOT_FOUND = -7,        /* for example, the events are deleted */
+  TERCET_LIMIT_REACHED = -6,    /* full tables or ids, too many producers, or acknowledgements that nobody has taken */
+  TERCET_NOT_FOUND = -7,        /* for example, the events are deleted, or there is no such service */
   TERCET_DATA_LOSS = -8,        /* events are damaged, lost or out of order: check the nodes */
   TERCET_CONFLICT = -9,         /* a condition doesn't hold, or the cluster can't make this change now */
   TERCET_INTERRUPTED = -10,     /* your check has ended the call */
-  TERCET_SYSTEM = -11           /* the system refused a resource, or the process has forked */
+  TERCET_SYSTEM = -11,          /* the system refused a resource, or the process has forked */
+  TERCET_ID_REUSED = -12,       /* the id belongs to another event or transaction: nothing was stored */
+  TERCET_SEQUENCE_REUSED = -13, /* the sequences belong to other events, or may: nothing was stored */
+  TERCET_REJECTED = -14,        /* the service has failed to apply this call */
+  TERCET_REPLY_FORGOTTEN = -15  /* the call was applied once, but its reply is no longer stored */
 };
 
 /* Of the last error on this thread. The text is valid until the next one. */
@@ -92,6 +96,14 @@ typedef struct tercet_ack {
   /* 1: an earlier event has this sequence or id (the attribute "tercet.id"), so this one wasn't written. */
   uint8_t is_duplicate;
 } tercet_ack;
+
+/* The reply of a service to a call. Later versions add fields at the end. */
+typedef struct tercet_reply {
+  tercet_bytes body;
+  uint64_t sequence;
+  uint64_t offset;      /* of the call; for a duplicate, of the first one. 0: not known */
+  uint8_t is_duplicate; /* 1: an earlier call has this id or sequence, and this is its reply */
+} tercet_reply;
 
 /* A key of a table, and its last value. */
 typedef struct tercet_row {
@@ -158,6 +170,7 @@ typedef struct tercet_committed {
 typedef struct tercet_cluster tercet_cluster;
 typedef struct tercet_publisher tercet_publisher;
 typedef struct tercet_shared_publisher tercet_shared_publisher;
+typedef struct tercet_caller tercet_caller;
 typedef struct tercet_subscriber tercet_subscriber;
 typedef struct tercet_consumer tercet_consumer;
 typedef struct tercet_table tercet_table;
@@ -191,9 +204,8 @@ int tercet_cluster_last_offset(tercet_cluster *cluster, uint64_t *offset);
 /* The offset of the first event that was written at this time or later. If retention has deleted events of that
  * time, this logs a warning, and returns the oldest event. */
 int tercet_cluster_offset_at(tercet_cluster *cluster, uint64_t unix_ns, uint64_t *offset);
-/* The same, but deleted events are the error TERCET_NOT_FOUND. Use it for a start. */
-int tercet_cluster_offset_at_strict(tercet_cluster *cluster, uint64_t unix_ns, uint64_t *offset);
-/* The same for a reader of 1 to 32 filters. It also finds the events of kept topics in the archive. */
+/* The same for the start of a reader of 1 to 32 filters. It also finds the events of kept topics in the archive.
+ * Deleted events are the error TERCET_NOT_FOUND. */
 int tercet_cluster_offset_since_in(tercet_cluster *cluster, const char *const *filters, size_t count,
                                    uint64_t unix_ns, uint64_t *offset);
 /* Asks the service that runs in the nodes. The answer includes the event at `offset`; with 0, all events that
@@ -248,7 +260,7 @@ int tercet_publisher_fd(tercet_publisher *publisher);
 int tercet_publisher_arm(tercet_publisher *publisher);
 /* Ends the current or the next `poll` that waits. */
 int tercet_publisher_wake(tercet_publisher *publisher);
-/* Waits for acknowledgements for at most a second. */
+/* Waits for acknowledgements, up to the cluster's timeout. */
 void tercet_publisher_free(tercet_publisher *publisher);
 
 /* Shared publisher: for any number of threads. This frees `publisher`, also after an error. */
@@ -266,6 +278,33 @@ int tercet_shared_publisher_flush(tercet_shared_publisher *publisher);
 int tercet_shared_publisher_uses_shared_memory(tercet_shared_publisher *publisher);
 void tercet_shared_publisher_free(tercet_shared_publisher *publisher);
 
+/* Caller: publishes requests, and gets the replies of the service that runs in the nodes. The service applies each
+ * call once, also if a node fails meanwhile. This frees `publisher`, also after an error. */
+int tercet_publisher_into_caller(tercet_publisher *publisher, const char *service, tercet_caller **caller);
+/* Waits for the reply. TERCET_REJECTED, TERCET_REPLY_FORGOTTEN and TERCET_ID_REUSED concern only this call: `reply`
+ * then has its sequence and offset, and the service's error as its body. After other errors, `reply` is NULL.
+ * TERCET_NOT_ACKNOWLEDGED: the service may still apply the call, and `poll` returns its reply. */
+int tercet_caller_call(tercet_caller *caller, tercet_bytes topic, tercet_bytes body, const tercet_options *options,
+                       const tercet_reply **reply);
+/* As for a publisher. At first only a few calls can be in flight; small replies allow more. */
+int tercet_caller_send(tercet_caller *caller, tercet_bytes topic, tercet_bytes body, const tercet_options *options,
+                       uint64_t *sequence);
+int tercet_caller_try_send(tercet_caller *caller, tercet_bytes topic, tercet_bytes body,
+                           const tercet_options *options, uint64_t *sequence);
+/* The result of the oldest call that you have sent. 1: `reply` is its reply. 0: it has not arrived yet, or `wake` has
+ * ended the wait. Errors are as for `call`. */
+int tercet_caller_poll(tercet_caller *caller, int64_t timeout_ms, const tercet_reply **reply);
+int tercet_caller_poll_ns(tercet_caller *caller, int64_t timeout_ns, const tercet_reply **reply);
+/* The number of calls whose results you haven't got yet. */
+int tercet_caller_in_flight(tercet_caller *caller);
+/* As for a publisher. */
+int tercet_caller_uses_shared_memory(tercet_caller *caller);
+int tercet_caller_fd(tercet_caller *caller);
+int tercet_caller_arm(tercet_caller *caller);
+int tercet_caller_wake(tercet_caller *caller);
+int tercet_caller_close(tercet_caller *caller);
+void tercet_caller_free(tercet_caller *caller);
+
 /* Subscriber: reads events in order. `start` is "earliest", "latest", an offset, or a position of
  * tercet_subscriber_position(). `filter` is a topic, a prefix that ends in '*', or "" for all events. */
 int tercet_subscriber_open(tercet_cluster *cluster, const char *start, const char *filter,
@@ -273,6 +312,9 @@ int tercet_subscriber_open(tercet_cluster *cluster, const char *start, const cha
 /* The same with 1 to 32 filters. Events keep the order of the log. */
 int tercet_subscriber_open_list(tercet_cluster *cluster, const char *start, const char *const *filters,
                                 size_t count, tercet_subscriber **subscriber);
+/* The same for the events with exactly this key. The node finds them without reading the whole log. */
+int tercet_subscriber_open_key(tercet_cluster *cluster, const char *start, const char *const *filters,
+                               size_t count, tercet_bytes key, tercet_subscriber **subscriber);
 /* Ends before the event with this offset. It can be in the future. `next` then returns 0 without waiting. */
 int tercet_subscriber_end_before(tercet_subscriber *subscriber, uint64_t offset);
 /* Ends before the first event that is written at this time or later. */
@@ -325,9 +367,7 @@ int tercet_consumer_send(tercet_consumer *consumer, tercet_bytes topic, tercet_b
  * or before its first one. So read the state that you keep in memory again. */
 int tercet_consumer_is_takeover(tercet_consumer *consumer);
 /* The cluster writes the outputs together with the new position, or not at all. If a call for the outputs has
- * returned an error, call `fail` instead. If you don't, this is `fail` too, with one exception. After a bad call,
- * it logs a warning and writes the other outputs: NULL, a name that is not UTF-8, a negative delay, a bad place, or a
- * call while another thread uses the consumer. */
+ * returned an error, this is `fail` with that error: nothing of the attempt is stored. */
 int tercet_consumer_commit(tercet_consumer *consumer);
 /* Drops the outputs. The event comes again after 0.1, 1, 5 and 10 seconds. */
 int tercet_consumer_fail(tercet_consumer *consumer, const char *error);
@@ -484,7 +524,7 @@ int tercet_watcher_expiry(tercet_watcher *watcher, tercet_due *expiry);
 int tercet_watcher_was_expiry(tercet_watcher *watcher);
 /* The same for a stored event, with the result of tercet_event_change(). */
 int tercet_event_is_expiry(tercet_bytes producer, int change);
-/* 1: the stored event only sets or ends a timer, so a subscriber of all topics should skip it. The delayed event comes
+/* 1: the stored event only sets or ends a timer, which only a filter for tercet.later. selects. The delayed event comes
  * later, in its own topic. `change` is the result of tercet_event_change(). */
 int tercet_event_is_timer_row(tercet_bytes topic, int change);
 
@@ -504,13 +544,18 @@ void tercet_lock_free(tercet_lock *lock);
 
 /* Transactions (docs/TRANSACTIONS.md). The handle connects at its first call. Open it once, and keep it. */
 int tercet_transactions_open(tercet_cluster *cluster, tercet_transactions **transactions);
-/* Stores 1 to 64 writes together, if all of up to 16 conditions hold. Otherwise: TERCET_CONFLICT. It returns when the
+/* Stores 1 to 1024 writes together, if all of up to 16 conditions hold. Otherwise: TERCET_CONFLICT. It returns when the
  * writes are durable. `id` has 1 to 255 bytes, or is {NULL, 0}. `committed` can be NULL.
  * After TERCET_NOT_ACKNOWLEDGED, the transaction may be stored or not; with an id, it is safe to repeat. After other
  * errors, this call has stored nothing. */
 int tercet_transactions_commit(tercet_transactions *transactions, tercet_bytes id, const tercet_condition *conditions,
                                size_t condition_count, const tercet_write *writes, size_t write_count,
                                tercet_committed *committed);
+/* The same, for writes that depend on what the program has read. A repetition of the id must have the same `input`,
+ * and can have other writes. */
+int tercet_transactions_commit_with_input(tercet_transactions *transactions, tercet_bytes id, tercet_bytes input,
+                                          const tercet_condition *conditions, size_t condition_count,
+                                          const tercet_write *writes, size_t write_count, tercet_committed *committed);
 void tercet_transactions_free(tercet_transactions *transactions);
 
 /* The next line of the library's log, or NULL. Until the first call, warnings go to standard error. */
