@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tercet::entry::Durability;
 use tercet::{Error, ErrorKind, StartAt};
 
 use crate::cluster::{LIMIT, TestCluster, copy_dir, wait_for};
@@ -16,7 +17,7 @@ fn find_error(mut next: impl FnMut() -> Result<Option<u64>, Error>) -> Error {
 
 #[test]
 fn readers_notice_that_their_events_were_replaced() {
-    let mut cluster = TestCluster::start(1);
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.durability = Durability::Memory);
     let client = client(&cluster);
     let data = cluster.nodes[0].data_dir.clone();
     let copy = cluster.path("copy");
@@ -24,7 +25,7 @@ fn readers_notice_that_their_events_were_replaced() {
     let mut early = client.subscribe(StartAt::Earliest, "").expect("a node");
     early.next(LIMIT).expect("a node").expect("the first event");
     let mut consumer = client.consumer("worker", StartAt::Earliest, "jobs").expect("a leader");
-    cluster.nodes[0].stop();
+    cluster.nodes[0].kill();
     copy_dir(&data, &copy);
     cluster.nodes[0].start();
 
@@ -40,14 +41,12 @@ fn readers_notice_that_their_events_were_replaced() {
     while consumer.next(LIMIT).expect("a leader").expect("a job").offset < 5 {}
     // Without the thread, it stores nothing until the log has grown again.
     tercet::arm(&mut consumer).expect("a timer");
-    cluster.nodes[0].stop();
+    // The machine loses its page cache.
+    cluster.nodes[0].kill();
     std::fs::remove_dir_all(&data).expect("a directory");
     copy_dir(&copy, &data);
-    // The first start has the term of the lost entries. A real loss keeps the term.
-    cluster.nodes[0].start();
-    client.last_offset().expect("a leader");
-    cluster.nodes[0].stop();
-    cluster.nodes[0].start();
+    cluster.nodes[0].launch_with(&["--accept-loss"]);
+    cluster.nodes[0].wait_ready();
     publish(&client, "p", "jobs", &["new"; 9]);
 
     let error = wait_for("an error", || consumer.flush().err());

@@ -174,10 +174,7 @@ impl Requester {
             ArchiveQuestion::Stored { filter: reader.filter(), consumer: reader.consumer(), offset, unix_ns };
         self.ask_archive(question, |answer| match answer {
             ArchiveAnswer::Stored { answer } => Some(Verdict::Done(answer.clone())),
-            ArchiveAnswer::Lost { skipped } => Some(Verdict::Failed(Error::EventsLost {
-                offset: offset.0,
-                skipped: Some(skipped.first.0..skipped.next.0),
-            })),
+            ArchiveAnswer::Lost { skipped } => Some(Verdict::Failed(Error::events_lost(offset, *skipped))),
             _ => None,
         })
     }

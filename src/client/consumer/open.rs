@@ -229,12 +229,9 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
     let must_store_start = begun.as_ref().is_some_and(|begun| !begun.is_stored);
     let mut list = vec![match begun {
         Some(begun) => begun.subscriber,
+        // For a known consumer, this subscription only checks the filter and finds the cluster's id.
         None => Subscriber::open(cluster, StartAt::Latest, filter.clone(), None)?,
     }];
-    // For a known consumer, this subscription only checks the filter and finds the cluster's id. No position depends on where it began.
-    if start.is_none() {
-        list[FRONT].forget_passed();
-    }
     let position = list[FRONT].position();
 
     let expected = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };

@@ -16,7 +16,7 @@ use super::requests::ConsumerRequests;
 use crate::base::ids::Offset;
 use crate::entry::{Passing, partition_of};
 use crate::error::Error;
-use crate::subscriber::{KeptEvent, Passed, StoredEvent, Subscriber};
+use crate::subscriber::{KeptEvent, StoredEvent, Subscriber};
 use crate::wait::sealed::Wait;
 
 /// The next event of a partition.
@@ -73,17 +73,8 @@ impl Readers {
         }
     }
 
-    /// The newest entry on which a position can depend.
-    pub fn passed(&self) -> Passed {
-        self.list.iter().map(Subscriber::passed).max_by_key(|passed| passed.entry.index).unwrap_or_default()
-    }
-
     /// Lets the readers subscribe where their partitions are.
     pub fn arrange(&mut self, partitions: &mut Partitions) {
-        // Without partitions, no position depends on the entries read so far, so a loss of those entries is no error.
-        if partitions.all_in(State::Open) == 0 {
-            self.list.iter_mut().for_each(Subscriber::forget_passed);
-        }
         self.kept.retain(|partition, _| partitions.failed() & 1 << partition != 0);
         for (number, (reader, lowest)) in self.list.iter_mut().zip(partitions.plan()).enumerate() {
             let at = reader.position().offset;

@@ -8,8 +8,6 @@
 //!
 //! `work` is the heartbeat, whose reply assigns the partitions for a limited time (the *lease*). Two other requests change the cluster:
 //! opening a partition fences its earlier program, and an *advance* stores a position with the events that the handler has published.
-//!
-//! `ListTerms` only reads. It checks that a new leader's log has the events that the consumer has passed.
 
 use std::time::Duration;
 
@@ -18,7 +16,7 @@ use super::outputs::Outputs;
 use super::partitions::Progress;
 use super::worker::{WORK_ID, Worker};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{ProducerId, Term};
+use crate::base::ids::ProducerId;
 use crate::entry::{PARTITIONS, partition_name, partitions_in};
 use crate::error::Error;
 use crate::error::warn::warn;
@@ -28,7 +26,6 @@ use crate::protocol::client::{
 };
 use crate::requests::queue::{Answer, Requests};
 use crate::requests::single::{Verdict, judge_consumer_error};
-use crate::subscriber::Passed;
 
 /// This bit is set in the id of a request that opens a partition. The low bits are the partition's number.
 const OPEN_ID: u64 = 1 << 62;
@@ -64,12 +61,6 @@ pub(super) struct ConsumerRequests {
     hold: Option<Hold>,
     /// The cluster has refused outputs. This ends the consumer, after a last request.
     refusal: Option<Error>,
-    /// The positions are valid only in a log with this entry.
-    passed: Passed,
-    /// The leader of this term has the entry of `passed`.
-    checked_term: Term,
-    /// A request for the leader's terms waits for its answer.
-    is_checking: bool,
 }
 
 impl Requests for ConsumerRequests {
@@ -83,14 +74,12 @@ impl Requests for ConsumerRequests {
 
     fn expects_answer(&self) -> bool {
         self.opening_sent != 0
-            || self.is_checking
             || partitions_in(self.storing).any(|partition| self.advances[partition].has_sent())
     }
 
     fn rewind(&mut self) {
         partitions_in(self.storing).for_each(|partition| self.advances[partition].rewind());
         self.opening_sent = 0;
-        self.is_checking = false;
         self.hold = None;
         self.worker.interrupt();
         self.cancel_unwanted_opens();
@@ -112,11 +101,9 @@ impl Requests for ConsumerRequests {
             self.opening_sent |= unsent;
         }
 
-        if self.storing != 0 && self.has_checked_log(links, link) {
-            for partition in partitions_in(self.storing) {
-                if let Err(error) = self.advances[partition].send(partition, may_retry, links, link) {
-                    self.obstacle = Some(error);
-                }
+        for partition in partitions_in(self.storing) {
+            if let Err(error) = self.advances[partition].send(partition, may_retry, links, link) {
+                self.obstacle = Some(error);
             }
         }
         links.flush(link);
@@ -134,11 +121,6 @@ impl Requests for ConsumerRequests {
             ServerMessage::Assignment(ref reply) => {
                 self.worker.on_reply(reply, links.now_ns());
                 self.cancel_unwanted_opens();
-            }
-            ServerMessage::Terms { ref terms, .. } => {
-                self.passed.check(terms)?;
-                self.checked_term = terms.last().map_or(Term::ZERO, |last| last.term);
-                self.is_checking = false;
             }
             ServerMessage::ConsumerOpened(opened) => return Ok(self.on_opened(opened)),
             ServerMessage::Advanced { request_id, outcome } => {
@@ -183,9 +165,6 @@ impl ConsumerRequests {
             obstacle: None,
             hold: None,
             refusal: None,
-            passed: Passed::default(),
-            checked_term: Term::ZERO,
-            is_checking: false,
         }
     }
 
@@ -320,21 +299,6 @@ impl ConsumerRequests {
         self.refusal.take()
     }
 
-    pub const fn set_passed(&mut self, passed: Passed) {
-        self.passed = passed;
-    }
-
-    /// False: the leader must first show that its log has the events that the readers have passed. Only a later term can lack them.
-    fn has_checked_log(&mut self, links: &mut Links, link: LinkRef) -> bool {
-        let is_checked = self.passed == Passed::default()
-            || self.passed.entry.term.max(self.checked_term) >= links.leader_term();
-        if !is_checked && !self.is_checking {
-            self.is_checking = true;
-            links.send(link, &ClientMessage::ListTerms { request_id: 0 });
-        }
-        is_checked
-    }
-
     fn on_opened(&mut self, opened: ConsumerOpened) -> Answer<'static> {
         let partition = split_id(opened.request_id).partition;
         if self.opening_sent & 1 << partition == 0 {
@@ -384,6 +348,7 @@ impl ConsumerRequests {
             AdvanceOutcome::UnknownConsumer => {
                 return Err(Error::UnknownConsumer { name: name(), is_deleted: true });
             }
+            AdvanceOutcome::Lost { position, skipped } => return Err(Error::events_lost(position, skipped)),
             AdvanceOutcome::BadOutputs => {
                 return Err(refused("the outputs are invalid; update this program"));
             }

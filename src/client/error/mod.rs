@@ -13,11 +13,11 @@ use self::texts::{
     advise_to_split, describe_deleted, describe_loss, describe_place, describe_reused_id,
     describe_reused_sequences, events, explain_not_acknowledged, explain_unknown_consumer,
 };
-use crate::base::ids::Incarnation;
+use crate::base::ids::{Incarnation, Offset};
 use crate::base::shell::reset_command;
 use crate::base::text::shown;
 use crate::base::units::{counted, utc_text};
-use crate::entry::EntryError;
+use crate::entry::{EntryError, Span};
 use crate::subscriber::position::Position;
 
 /// Why a client's call failed.
@@ -202,7 +202,7 @@ pub enum Error {
     EventsLost {
         /// The reader had reached this offset. The loss can begin earlier.
         offset: u64,
-        /// The offsets that the cluster has skipped, if the node has said so. The loss begins at their start, and new events at their end.
+        /// The offsets that the cluster has skipped. The loss begins at their start, and new events at their end.
         skipped: Option<std::ops::Range<u64>>,
     },
     /// A consumer can't start or continue beyond the next event.
@@ -704,6 +704,10 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) const fn events_lost(position: Offset, skipped: Span) -> Self {
+        Self::EventsLost { offset: position.0, skipped: Some(skipped.first.0..skipped.next.0) }
+    }
+
     /// Whether no node, leader or progress was found in time. The client remains usable, so repeat the call. Nothing then happens
     /// twice:
     ///

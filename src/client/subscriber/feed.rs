@@ -15,8 +15,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::excluded::{Excluded, Origin, is_withheld};
-use super::passed::Passed;
-use crate::base::ids::{EntryId, LogIndex, Offset};
+use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{
     AttributeFilter, AttributesView, EntryKind, EntryView, EventView, Passing, RETRY_SUFFIX, Stored,
     next_checked, raw_events,
@@ -198,11 +197,7 @@ pub(super) struct Feed {
     credit_bytes: u32,
     /// The entry that the next entry must follow. `None` after a jump or a run, where that can't be checked.
     last: Option<Taken>,
-    /// The newest entry that was read or skipped. Each new connection checks that the node's log has not replaced it.
-    pub(super) passed: Passed,
-    /// The terms in the log of the connected node.
-    terms: Vec<EntryId>,
-    /// Set if the cluster has lost the entry of `passed`. This error is final.
+    /// Set if `position` follows events that the cluster has lost. This error is final.
     pub(super) loss: Option<Error>,
     /// The next entry can start before `position`: it is the first one, or a part of it was taken.
     may_start_before: bool,
@@ -241,8 +236,6 @@ impl Feed {
             owed_bytes: 0,
             credit_bytes: CREDIT_BYTES,
             last: None,
-            passed: Passed::default(),
-            terms: Vec::new(),
             loss: None,
             may_start_before: true,
             frame: Vec::new(),
@@ -289,11 +282,9 @@ impl Feed {
         self.owed_bytes = 0;
         self.may_start_before = true;
         self.is_subscribed = false;
-        self.terms.clear();
         if self.position.is_none() {
             self.stored = None;
         }
-        links.send(link, &ClientMessage::ListTerms { request_id: 0 });
 
         let from = self.position.map_or(self.from, SubscribeFrom::Offset);
         let asks_for_stored = from == SubscribeFrom::Earliest && self.passing.is_none();
@@ -465,7 +456,6 @@ impl Feed {
         })?;
 
         let header = *entry.header();
-        self.passed.note(header.id(), header.next_offset().prev());
         let mut current = Current {
             entry: Taken { index: header.index, chain: entry.chain() },
             written_unix_ns: header.timestamp_unix_ns,
@@ -497,7 +487,6 @@ impl Feed {
             return Err(Error::OffsetGap { server, expected: offset, found: run.first_offset.0 });
         }
         self.entry_at += bytes;
-        self.passed.note_index(&self.terms, run.index, run.first_offset);
         self.current = Some(Current {
             entry: Taken { index: run.index, chain: 0 },
             written_unix_ns: run.written_unix_ns,
@@ -527,24 +516,14 @@ impl Feed {
         if starts_early || is_repeated { Err(None) } else { Ok(()) }
     }
 
-    fn on_terms(&mut self, links: &mut Links, link: LinkRef, terms: &[EntryId]) -> Result<(), Error> {
-        terms.clone_into(&mut self.terms);
-        self.passed.check(terms).inspect_err(|error| {
-            links.disconnect(link, "its log lacks events that were read");
-            self.drop_frame();
-            self.loss = Some(error.clone());
-        })
-    }
-
-    /// The node has examined everything up to this entry and its `last_offset`, and has sent what matches.
-    fn on_progress(&mut self, links: &Links, link: LinkRef, index: LogIndex, last_offset: Offset) {
+    /// The node has examined everything up to `last_offset`, and has sent what matches.
+    fn on_progress(&mut self, links: &Links, link: LinkRef, last_offset: Offset) {
         // While a node reads old entries, it has committed more than it reports here.
         self.last_offset = self.last_offset.max(last_offset);
         let next = last_offset.next();
         let has_moved = self.position.is_some_and(|position| position < next);
         if has_moved {
             self.position = Some(next);
-            self.passed.note_index(&self.terms, index, last_offset);
         }
         // A node that is cut off accepts a subscription at its end. That must not hide what the other nodes have answered.
         let can_continue = has_moved || links.leaderless_ns(link) == 0;
@@ -570,7 +549,7 @@ impl Feed {
                 self.note_unable(links, link, error);
             }
             SubscriptionErrorCode::Lost { skipped } => {
-                let error = Error::EventsLost { offset, skipped: Some(skipped.first.0..skipped.next.0) };
+                let error = Error::events_lost(Offset(offset), skipped);
                 self.loss = Some(error.clone());
                 return Err(error);
             }
@@ -653,16 +632,9 @@ impl Handler for Feed {
     ) -> Result<Flow, Error> {
         let is_own = |subscription: u32| subscription == self.subscription && self.link == Some(link);
         match message {
-            ServerMessage::Subscribed { subscription, start_offset, commit_index, last_offset }
+            ServerMessage::Subscribed { subscription, start_offset, last_offset, .. }
                 if is_own(*subscription) =>
             {
-                let starts_at_end = self.position.is_none()
-                    && *last_offset > Offset::ZERO
-                    && *start_offset == last_offset.next();
-                // A start at the end depends on the last entry, so a later loss of that entry must be noticed.
-                if starts_at_end {
-                    self.passed.note_index(&self.terms, *commit_index, *last_offset);
-                }
                 self.position.get_or_insert((*start_offset).max(Offset(1)));
                 self.last_offset = *last_offset;
                 self.is_subscribed = true;
@@ -677,14 +649,11 @@ impl Handler for Feed {
             ServerMessage::Progress { .. } | ServerMessage::SubscriptionError(_) if self.has_entries() => {
                 return Ok(Flow::Keep);
             }
-            ServerMessage::Progress { subscription, commit_index, last_offset } if is_own(*subscription) => {
-                self.on_progress(links, link, *commit_index, *last_offset);
+            ServerMessage::Progress { subscription, last_offset, .. } if is_own(*subscription) => {
+                self.on_progress(links, link, *last_offset);
             }
             ServerMessage::Stored { subscription, stored } if is_own(*subscription) => {
                 self.stored = Some(Stored::clone(stored));
-            }
-            ServerMessage::Terms { terms, .. } if self.link == Some(link) => {
-                self.on_terms(links, link, terms)?
             }
             ServerMessage::SubscriptionError(error) if is_own(error.subscription) => {
                 self.on_error(links, link, error)?;

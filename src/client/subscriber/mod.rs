@@ -13,7 +13,6 @@ mod feed;
 pub(super) mod filter;
 mod leaderless;
 pub(super) mod parse;
-mod passed;
 pub(super) mod position;
 
 use std::fmt;
@@ -25,7 +24,6 @@ use self::feed::Feed;
 pub(super) use self::feed::KeptEvent;
 pub use self::feed::StoredEvent;
 use self::leaderless::{Leaderless, WARN_AFTER_S};
-pub(super) use self::passed::Passed;
 use super::cluster::Cluster;
 use super::end::End;
 use super::error::Error;
@@ -167,15 +165,6 @@ impl Subscriber {
         self.is_paused = false;
         self.connected_ns = self.links.active_ns();
         self.use_server(self.server);
-    }
-
-    pub(super) const fn passed(&self) -> Passed {
-        self.feed.passed
-    }
-
-    /// Stops checking that the log still has the entries read so far. Call this only if no position depends on them.
-    pub(super) fn forget_passed(&mut self) {
-        self.feed.passed = Passed::default();
     }
 
     pub(super) const fn filter(&self) -> &Filter {

@@ -415,11 +415,6 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         ClientMessage::Work(work) if !work.can_wait => assign(state, stream, work.request_id),
         // `serve` delays the reply to this `work` request, and the other message has no reply.
         ClientMessage::Work(_) | ClientMessage::UseProducer { .. } => {}
-        ClientMessage::ListTerms { request_id } => {
-            // The current term begins after all entries, so none counts as replaced.
-            let terms = vec![EntryId::new(Term(state.term), LogIndex(1 << 40))];
-            send(stream, &ServerMessage::Terms { request_id: *request_id, terms });
-        }
         ClientMessage::AskArchive { request_id, question } => {
             let answer = Box::new(retention::answer(Offset(state.first_offset), question));
             send(stream, &ServerMessage::ArchiveReply { request_id: *request_id, answer });

@@ -5,9 +5,10 @@
 //!
 //! All other messages have the same bytes in both protocols. The next release empties this file (see `CONTRIBUTING.md`).
 
-use super::client::{ClientMessage, ServerMessage};
+use super::client::{AdvanceOutcome, ClientMessage, RequestErrorCode, ServerMessage};
 use super::frame::{Frame, Protocol, ProtocolError};
 use crate::base::ids::GroupId;
+use crate::entry::explain_loss;
 
 impl Protocol {
     /// Appends a client's message as one frame of this protocol.
@@ -30,7 +31,17 @@ impl Protocol {
 
     /// Appends a node's message as one frame of this protocol.
     pub fn encode_reply(self, message: &ServerMessage<'_>, group: GroupId, out: &mut Vec<u8>) {
-        message.encode(group, out);
+        match *message {
+            // At this code, a consumer of release 0.6 ends, and shows the text.
+            ServerMessage::Advanced { request_id, outcome: AdvanceOutcome::Lost { position, skipped } }
+                if self == Self::Previous =>
+            {
+                let text = &explain_loss(position, skipped);
+                ServerMessage::RequestError { request_id, code: RequestErrorCode::NotAllowed, text }
+                    .encode(group, out);
+            }
+            _ => message.encode(group, out),
+        }
     }
 
     /// Decodes a node's message from a frame of this protocol.

@@ -120,8 +120,6 @@ impl Driver {
         let has_failure = self.engine().partitions.failed() != 0;
         let now_ns = if has_failure && !skips_pause { self.leader.now_ns() } else { u64::MAX };
         let found = readers.search(&mut self.engine_mut().partitions, now_ns);
-        // Before a new leader gets positions, it must show that its log has the last entry that was read.
-        self.engine_mut().requests.set_passed(readers.passed());
         let found = self.note_gap(readers, found)?;
         // If the readers' node is behind, this worker isn't free: another one may have the events.
         if found.is_none() && self.engine().partitions.have_read(self.worker().last_offset()) {

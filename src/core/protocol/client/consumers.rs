@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::{PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX, WRITES_MAX};
-use crate::entry::{EventView, PARTITIONS, Passing, Replay};
+use crate::entry::{EventView, PARTITIONS, Passing, Replay, Span};
 
 use super::super::frame::{Field, Fields, ProtocolError, wire_choice, wire_enum, wire_struct};
 use super::{EventsError, FILTER_BYTES_MAX, Publish};
@@ -152,6 +152,8 @@ pub enum AdvanceOutcome {
     SequenceGap { expected: Sequence },
     /// The outputs are invalid, or don't fit into one entry.
     BadOutputs,
+    /// The position follows events that the cluster has lost. Stop.
+    Lost { position: Offset, skipped: Span },
 }
 
 /// A consumer that the cluster knows.
@@ -243,6 +245,7 @@ wire_choice!(AdvanceOutcome {
     3 => UnknownConsumer,
     4 => SequenceGap { expected },
     5 => BadOutputs,
+    6 => Lost { position, skipped },
 });
 
 wire_struct!(ConsumerRow<'a> { name: name(PRODUCER_NAME_BYTES_MAX), producer_id, epoch, position, attempts, idle_ns });

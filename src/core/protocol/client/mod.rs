@@ -293,7 +293,7 @@ wire_messages! {
             request: &'a [u8] as bytes(QUERY_BYTES_MAX),
         },
         /// Requests [`ServerMessage::Terms`]. A subscriber gets them at once, and again before each new term. Others must ask the
-        /// leader, which confirms that it leads.
+        /// leader, which confirms that it leads. Only clients of release 0.6 send it.
         LIST_TERMS => ListTerms { request_id: u64 },
         /// Says that this anonymous producer is in use while the connection is open. It has no reply.
         USE_PRODUCER => UseProducer { name: &'a str as name(PRODUCER_NAME_BYTES_MAX) },

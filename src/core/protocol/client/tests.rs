@@ -17,7 +17,7 @@ use crate::base::ids::{
     COUNTER_MAX, ClusterId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
 };
 use crate::base::status::{StatusText, TextKind};
-use crate::entry::{Durability, Passing};
+use crate::entry::{Durability, Passing, Span};
 use crate::protocol::frame::{FrameWriter, HelloFlags, ProtocolOffer, RefuseCode, kind, split_frame};
 
 /// Random text. The messages borrow it, so it is leaked.
@@ -235,6 +235,7 @@ fn consumer_message() -> impl Strategy<Value = ServerMessage<'static>> {
         Just(AdvanceOutcome::UnknownConsumer),
         counter().prop_map(|expected| AdvanceOutcome::SequenceGap { expected: Sequence(expected) }),
         Just(AdvanceOutcome::BadOutputs),
+        Just(AdvanceOutcome::Lost { position: Offset(7), skipped: Span::new(Offset(5), Offset(900)) }),
     ];
     let row = (text(255), counter(), any::<u32>(), counter(), any::<u32>(), any::<u64>()).prop_map(
         |(name, id, epoch, position, attempts, idle_ns)| ConsumerRow {

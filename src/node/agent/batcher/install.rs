@@ -137,7 +137,7 @@ impl<C: Clock> Batcher<C> {
         let in_force = InForce::new(header.index, configuration.clone());
         let configurations = Configurations::new(in_force, WholeConfiguration { header, configuration });
         self.members.replace_configurations(configurations, &mut self.peers, &mut self.cx);
-        self.follow_newest_rules();
+        self.follow_newest_configuration();
         self.cx.log.restart_after(&base, self.cx.now_ns);
         self.retention.boundaries.restart(log_start);
         self.checkpoint_schedule = Default::default();

@@ -104,14 +104,14 @@ impl<C: Clock> Batcher<C> {
         // An installed checkpoint may already contain this configuration, or a later one.
         if entry.header().kind == EntryKind::Configuration && !self.publishing.contains(entry.index()) {
             self.members.configure(&entry, &mut self.peers, &mut self.cx);
-            self.follow_newest_rules();
+            self.follow_newest_configuration();
         }
         self.cx.send_to_writer(LogCommand::Append(entry));
     }
 
     /// Call this whenever another configuration is in force.
-    pub(super) fn follow_newest_rules(&mut self) {
-        self.publishing.follow_rules(self.members.configurations().newest());
+    pub(super) fn follow_newest_configuration(&mut self) {
+        self.publishing.follow_configuration(self.members.configurations().newest());
     }
 
     /// Does what the core decided about the log. `received` are the entries of the Append message just stepped.
@@ -153,7 +153,7 @@ impl<C: Clock> Batcher<C> {
         self.cx.log.truncate_from(first_removed, self.cx.now_ns);
         self.publishing.forget_appended();
         self.members.restore_configuration(&mut self.peers, &mut self.cx);
-        self.follow_newest_rules();
+        self.follow_newest_configuration();
         self.cx.send_to_writer(LogCommand::TruncateFrom { first_removed, generation });
     }
 }

@@ -168,7 +168,7 @@ impl<C: Clock> Batcher<C> {
         self.cx.started_ns = now_ns;
         self.cx.log.start_clock(now_ns);
         self.leader_watch.start(self.cx.raft.term());
-        self.follow_newest_rules();
+        self.follow_newest_configuration();
         self.members.show_cluster_version(&self.cx);
         self.members.pin_voters(&self.peers, &mut self.cx);
         self.members.check_contacts(&mut self.cx.raft);

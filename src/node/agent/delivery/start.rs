@@ -106,7 +106,7 @@ impl<N: Net> Delivery<N> {
 
 /// The frame with the error for a client that has seen events which are lost. `None`: it has seen none.
 ///
-/// The error must precede the terms. From those, the client would learn of the loss, but not where to continue.
+/// The error must precede the terms. From those, a client of release 0.6 would learn of the loss, but not where to continue.
 pub(super) fn encode_loss(
     history: &LogHistory,
     subscription: u32,

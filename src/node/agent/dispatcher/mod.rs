@@ -279,10 +279,10 @@ impl<N: Net> Dispatcher<N> {
                 let protocol = client.protocol;
                 self.send(connection, |group, out| protocol.encode_reply(&opened, group, out));
             }
-            BatcherReply::Status { connection, status } => {
+            BatcherReply::Versioned { connection, message } => {
                 self.release_outputs(connection, 1);
                 let Some(protocol) = self.client(connection).map(|client| client.protocol) else { return };
-                self.send(connection, |group, out| protocol.encode_reply(&status, group, out));
+                self.send(connection, |group, out| protocol.encode_reply(&message, group, out));
             }
             BatcherReply::Message { connection, frame } => {
                 // If the message answers a request without outputs, some bytes are released a little early.

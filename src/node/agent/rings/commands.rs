@@ -363,10 +363,10 @@ pub enum BatcherReply {
         /// Replaces the usual text of the code.
         text: Option<Box<str>>,
     },
-    /// Its encoding depends on the client's protocol.
+    /// A producer or a consumer was opened.
     Opened { connection: ConnectionId, opened: Box<ServerMessage<'static>> },
-    /// Its form depends on the client's protocol too.
-    Status { connection: ConnectionId, status: Box<ServerMessage<'static>> },
+    /// An answer whose form depends on the client's protocol.
+    Versioned { connection: ConnectionId, message: Box<ServerMessage<'static>> },
     /// Any other answer.
     Message {
         connection: ConnectionId,
@@ -401,7 +401,7 @@ impl BatcherReply {
         let counters = counters.map(|(name, value)| Counter { name: name.into(), value }).collect();
         texts.extend(registry.texts());
         let status = Box::new(StatusReply { counters, ..status });
-        Self::Status { connection, status: Box::new(ServerMessage::Status { status, texts }) }
+        Self::message(connection, &ServerMessage::Status { status, texts })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The terms of the committed log. With them, a subscriber can check that the log still has the entries that it has read.
+//! The terms of the committed log. With them, a reader of release 0.6 checks that the log still has the entries that it has read.
 //!
 //! The batcher updates this list in memory, and delivery sends it to clients. The list is shared instead of sent, so that delivery
 //! knows the term of each commit index that it sees.

@@ -6,12 +6,15 @@
 use crate::docs;
 use crate::docs::{MESSAGE_DUMPS, RELEASED_DUMPS, grouped};
 use crate::message_samples::{GROUP, encode_peer, samples};
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use tercet::base::ids::Offset;
 use tercet::base::limits;
+use tercet::entry::Span;
 use tercet::protocol::client::{
-    ACK_RUNS_MAX, ADDRESS_BYTES_MAX, COUNTERS_MAX, ClientMessage, EventRun, FILTER_BYTES_MAX,
-    PUBLISH_EVENTS_MAX, ServerMessage,
+    ACK_RUNS_MAX, ADDRESS_BYTES_MAX, AdvanceOutcome, COUNTERS_MAX, ClientMessage, EventRun, FILTER_BYTES_MAX,
+    PUBLISH_EVENTS_MAX, RequestErrorCode, ServerMessage,
 };
 use tercet::protocol::frame::{Frame, HELLO_FRAME_BYTES_MAX, Protocol, TEXT_BYTES_MAX, kind, split_frame};
 use tercet::protocol::peer::{APPEND_ENTRIES_MAX, decode_peer_frame};
@@ -88,6 +91,19 @@ fn previous_protocol_has_the_released_bytes() {
         let (frame, _) = split_frame(bytes).expect("a valid frame").expect("a complete frame");
         assert_eq!(&convert_and_back(frame), bytes, "{name}");
     }
+}
+
+#[test]
+fn consumer_of_the_previous_release_ends_at_a_loss() {
+    let outcome =
+        AdvanceOutcome::Lost { position: Offset(950), skipped: Span::new(Offset(901), Offset(5000)) };
+    let mut bytes = Vec::new();
+    Protocol::Previous.encode_reply(&ServerMessage::Advanced { request_id: 5, outcome }, GROUP, &mut bytes);
+    let (frame, _) = split_frame(&bytes).expect("a valid frame").expect("a complete frame");
+    assert_matches!(
+        ServerMessage::decode(frame),
+        Ok(ServerMessage::RequestError { request_id: 5, code: RequestErrorCode::NotAllowed, text }) if text.contains("offset 950")
+    );
 }
 
 /// The previous release closes the connection at an unknown kind. So a new message needs a check of the protocol before it is sent.

@@ -154,6 +154,11 @@ impl<C: Clock> Publishing<C> {
                 return Some(AdvanceOutcome::Fenced { epoch: current, is_reset });
             }
             Admit::UnknownProducer => return Some(AdvanceOutcome::UnknownConsumer),
+            _ if let Some(skipped) = self.history.find_loss(frame.position) => {
+                // The jump may not be committed yet, and another leader may still have the events.
+                self.ask_quorum(reply_to, Query::Lost { position: frame.position, skipped }, cx);
+                return None;
+            }
             _ if self.is_beyond_end(id, frame.position) => {
                 // A replaced leader may only lack the events. So the refusal waits until a quorum has confirmed this leader.
                 let last = self.producers.tail_next_offset().prev();

@@ -10,13 +10,9 @@ use super::Publishing;
 use crate::agent::rings::commands::PublishFrame;
 use crate::archive::KeepFilter;
 use crate::base::clock::Clock;
-use crate::entry::{Configuration, DEAD_LETTER_SUFFIX, RETRY_SUFFIX, checked_events};
+use crate::entry::{DEAD_LETTER_SUFFIX, RETRY_SUFFIX, checked_events};
 
 impl<C: Clock> Publishing<C> {
-    pub fn follow_rules(&mut self, newest: &Configuration) {
-        self.rules = Arc::clone(&newest.archive);
-    }
-
     /// `None`: there are no erasures.
     fn follow_erasures(&mut self) -> Option<&KeepFilter> {
         self.rules.newest_erasure()?;

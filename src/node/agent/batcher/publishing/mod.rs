@@ -54,8 +54,8 @@ use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::EVENT_BYTES_MAX;
 use crate::entry::{
-    ArchiveRules, BatchAccumulator, BatchLimits, Entry, EntryKind, EventView, ProducerRef, SealContext,
-    next_checked,
+    ArchiveRules, BatchAccumulator, BatchLimits, Configuration, Entry, EntryKind, EventView, LogHistory,
+    ProducerRef, SealContext, next_checked,
 };
 use crate::protocol::client::{AckKind, AckRun, ChangeOutcome, PublishErrorCode, ServerMessage};
 use crate::stream::{Admit, HashedId, Opened, Producers};
@@ -140,6 +140,8 @@ pub struct Publishing<C> {
     service_position: Offset,
     /// The rules of the newest configuration, whose erasures apply to new dead letters.
     rules: Arc<ArchiveRules>,
+    /// The jumps of the newest configuration. No consumer gets a position among the offsets that they skip.
+    history: Arc<LogHistory>,
     /// For the newest rules, as of the last dead letter or retry.
     erasures: KeepFilter,
     /// The queries that wait until a quorum has confirmed this leader.
@@ -198,6 +200,7 @@ impl<C: Clock> Publishing<C> {
             puts: Puts::default(),
             service_position: Offset::ZERO,
             rules: Arc::default(),
+            history: Arc::default(),
             erasures: KeepFilter::default(),
             queries: Queries::default(),
             conditions: Conditions::default(),
@@ -572,6 +575,11 @@ impl<C: Clock> Publishing<C> {
         if let Err(error) = self.producers.note_appended(&entry.view()) {
             cx.control.fail(Fatal::Unknown(format!("cannot use the entry at {}: {error}", entry.id())));
         }
+    }
+
+    pub fn follow_configuration(&mut self, newest: &Configuration) {
+        self.rules = Arc::clone(&newest.archive);
+        self.history = Arc::clone(&newest.history);
     }
 
     /// Drops the overlay, because a truncation has removed uncommitted entries.

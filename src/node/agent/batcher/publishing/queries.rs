@@ -7,7 +7,8 @@ use super::Publishing;
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 use crate::base::ids::Offset;
-use crate::protocol::client::{CommitAnswer, RequestErrorCode, ServerMessage};
+use crate::entry::Span;
+use crate::protocol::client::{AdvanceOutcome, CommitAnswer, RequestErrorCode, ServerMessage};
 use crate::tables::ClientRead;
 
 /// Queries that wait at a time. More are answered with 'no leader'.
@@ -23,6 +24,11 @@ pub enum Query {
     BeyondEnd {
         position: Offset,
         last: Offset,
+    },
+    /// A consumer has sent a position among the offsets that a jump has skipped.
+    Lost {
+        position: Offset,
+        skipped: Span,
     },
 }
 
@@ -83,6 +89,11 @@ fn finish(reply_to: ReplyTo, query: Query, is_confirmed: bool, cx: &mut Context)
         Query::Tables(read) => return Some(read),
         Query::Terms => {
             cx.answer(connection, &ServerMessage::Terms { request_id, terms: cx.rings.terms.list() })
+        }
+        Query::Lost { position, skipped } => {
+            let refusal =
+                ServerMessage::Advanced { request_id, outcome: AdvanceOutcome::Lost { position, skipped } };
+            cx.reply(BatcherReply::Versioned { connection, message: Box::new(refusal) });
         }
         Query::BeyondEnd { position, last } => {
             let text = format!(

@@ -497,7 +497,7 @@ impl Bench {
                 assert_eq!(connection, CLIENT);
                 Some(&*frame.leak())
             }
-            BatcherReply::Opened { opened, .. } | BatcherReply::Status { status: opened, .. } => {
+            BatcherReply::Opened { opened, .. } | BatcherReply::Versioned { message: opened, .. } => {
                 let mut frame = Vec::new();
                 opened.encode(tercet::base::ids::GroupId(0), &mut frame);
                 Some(&*frame.leak())

@@ -77,11 +77,14 @@ pub(super) fn consumer_samples() -> Vec<(&'static str, ServerMessage<'static>)> 
     };
     let done = AdvanceOutcome::Done { first_offset: Offset(1708) };
     let answered = QueryOutcome::Answered { offset: Offset(1709), answer: b"20" };
+    let lost =
+        AdvanceOutcome::Lost { position: Offset(950), skipped: Span::new(Offset(901), Offset(1 << 50)) };
     let compared = CompareOutcome::Done { offset: Offset(1709), agreed: vec![NodeId(1), NodeId(3)] };
     vec![
         ("", ServerMessage::ConsumerOpened(consumer)),
         ("", ServerMessage::Binding { request_id: 5, binding: Box::new(binding) }),
         ("", ServerMessage::Advanced { request_id: 5, outcome: done }),
+        ("lost", ServerMessage::Advanced { request_id: 5, outcome: lost }),
         ("", ServerMessage::OffsetFound { request_id: 5, offset: Offset(1708) }),
         ("", ServerMessage::Consumers { request_id: 5, consumers: vec![consumer_row] }),
         ("", ServerMessage::NotYet { request_id: 5, wait_ns: 250_000_000 }),
