@@ -540,7 +540,7 @@ fn place_agents<D: Disk + Clone + 'static>(
     let common = CommonParts { conductor, pins, listeners, replies };
     let DiskRings { writer, reader } =
         place_common_agents::<D>(plan, common, rings, threads, counters, |plan, rings| {
-            let batcher = Batcher::new(batcher, start, OsClock, rings, control.clone(), counters);
+            let batcher = Batcher::new(batcher, start, Box::new(OsClock), rings, control.clone(), counters);
             plan.add_agent(AgentRole::Batcher, batcher.with_services(services));
         })?;
 

@@ -9,13 +9,12 @@ use super::members::ConfigurationChange;
 use super::retention::{Handled, Readers, describe_permissions};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
-use crate::base::clock::Clock;
 use crate::entry::{Passing, TopicFilter};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
 use std::sync::Arc;
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     pub(super) const fn readers(&self) -> Readers<'_> {
         self.retention.readers(self.publishing.producers())
     }

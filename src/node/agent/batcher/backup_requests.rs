@@ -6,14 +6,13 @@
 use super::Batcher;
 use crate::agent::repair::clip_answer;
 use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, ReplyTo};
-use crate::base::clock::Clock;
 use crate::base::ids::LogIndex;
 use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::protocol::client::{COPY_BYTES_MAX, CopyKind, RequestErrorCode, ServerMessage};
 use crate::protocol::frame::Protocol;
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     pub(super) fn copy(&mut self, reply_to: ReplyTo, protocol: Protocol, what: CopyKind, from: u64) {
         // The client checks each entry, and would report one of a newer format as damage.
         let version = self.members.configurations().newest().cluster_version;

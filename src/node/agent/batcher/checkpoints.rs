@@ -4,14 +4,13 @@
 use super::Batcher;
 use super::checkpoint::encode::CheckpointCopy;
 use crate::agent::rings::commands::LogCommand;
-use crate::base::clock::Clock;
 use crate::protocol::peer::DiskSpace;
 
 /// With less free space than either limit, the log could fill the disk before a paced checkpoint is finished.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 const FREE_SEGMENTS_MIN: u64 = 16;
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     pub(super) fn encode_checkpoints(&mut self) -> usize {
         self.encoder.drop_old_copy(self.cx.now_ns);
         self.hurry_if_space_is_short();

@@ -12,11 +12,10 @@ use std::ops::Range;
 use super::Batcher;
 use super::service::Services;
 use crate::agent::rings::DeliveryNotice;
-use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{Entry, EntryKind, consumer_of};
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// Applies everything up to `commit`. Where an entry cannot be applied, the node stops and sends nothing more.
     pub(super) fn apply_committed(&mut self, commit: LogIndex) {
         assert!(commit <= self.cx.log.last().index, "only appended entries are committed");

@@ -7,7 +7,6 @@
 
 use super::Batcher;
 use crate::agent::rings::commands::PeerMessageBody;
-use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId};
 use crate::entry::{Durability, Entry};
 use crate::raft::Message;
@@ -21,7 +20,7 @@ pub(super) const fn is_from_leader(body: &PeerMessageBody) -> bool {
     )
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// Checks a peer's message against what this node knows. False when the node has to stop.
     pub(super) fn check_for_divergence(&self, from: NodeId, body: &PeerMessageBody) -> bool {
         if let Some(leader) = self.other_leader(from, body) {

@@ -7,7 +7,6 @@ use super::context::Refusal;
 use super::members::ConfigurationChange;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
-use crate::base::clock::Clock;
 use crate::base::limits::IDS_MAX;
 use crate::entry::Configuration;
 use crate::protocol::client::{
@@ -39,7 +38,7 @@ fn change_configuration(
     Ok(Configuration { ids_max, id_rules: rules, ..old.clone() })
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     pub(super) fn change_ids(&mut self, reply_to: ReplyTo, change: IdsChange<'_>) {
         let newest = self.members.configurations().newest();
         let next = match (self.check_may_change(), change_configuration(newest, change)) {

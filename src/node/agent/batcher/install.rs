@@ -13,7 +13,6 @@ use super::Batcher;
 use super::log_tail::LogPosition;
 use super::members::Configurations;
 use crate::agent::rings::commands::{Installation, LogCommand};
-use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset};
 use crate::entry::{Configuration, LogBase, LogStart, WholeConfiguration};
 use crate::log::{Checkpoint, CheckpointRequest, ReplacedLog};
@@ -31,7 +30,7 @@ pub(super) struct ReceivedCheckpoint {
     continues_log: bool,
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     pub(super) fn receive_checkpoint(&mut self, from: NodeId, chunk: CheckpointChunk, bytes: &[u8]) {
         let Some(image) = self.checkpoint_receiver.add(from, chunk, bytes) else { return };
         // The sender's log must agree with this node's committed entries. A sender of an older term proves nothing.

@@ -14,7 +14,7 @@ use super::peers::Peer;
 use super::service::Services;
 use crate::agent::rings::DeliveryNotice;
 use crate::agent::rings::commands::{BatcherReply, DialError, ReplyTo};
-use crate::base::clock::{Clock, NS_PER_MS};
+use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{NodeId, Term};
 use crate::protocol::client::{ServerMessage, TransferOutcome};
 use crate::raft::{Message, Progress, Role};
@@ -22,7 +22,7 @@ use crate::raft::{Message, Progress, Role};
 /// Clients learn only the result of an election that ends within this time. A message to each of them would delay the votes.
 const ELECTION_NS_USUAL: u64 = 50 * NS_PER_MS;
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// Chooses the length of the timeouts that the Raft core sets next.
     pub(super) fn patience(&self) -> Patience {
         let term = self.cx.raft.term();

@@ -16,12 +16,11 @@ use super::Batcher;
 use super::members::{ConfigurationChange, NextConfiguration};
 use super::publishing::WaitingRequest;
 use crate::agent::rings::commands::ReplyTo;
-use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::entry::{Configuration, MemberAddresses};
 use crate::protocol::client::{ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode, ServerMessage};
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// Raises the cluster version, or names the incarnation of a standby node, once that is possible. A leader checks this in
     /// every turn. If it is too early for a change, the next turn tries again.
     pub(super) fn complete_configuration(&mut self) {

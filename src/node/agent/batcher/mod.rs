@@ -91,7 +91,7 @@ use self::status::stages::FlushClock;
 use self::time_requests::WindowEnd;
 use super::Agent;
 use super::rings::commands::{LogCommand, LogEvent};
-use crate::base::clock::{Clock, NS_PER_S};
+use crate::base::clock::NS_PER_S;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
 use crate::base::net::Readiness;
 use crate::entry::Durability;
@@ -99,12 +99,12 @@ use crate::raft::Raft;
 use crate::stream::Producers;
 
 /// Decides what is in the log: it runs Raft, puts events into entries, and applies what is committed.
-pub struct Batcher<C> {
+pub struct Batcher {
     cx: Context,
     raft_timeouts: RaftTimeouts,
     /// As follower: measures the flush times that are reported to the leader.
     flush_clock: FlushClock,
-    publishing: Publishing<C>,
+    publishing: Publishing,
     members: Members,
     peers: Peers,
     checkpoint_receiver: CheckpointReceiver,
@@ -138,7 +138,7 @@ pub struct Batcher<C> {
     status: Status,
 }
 
-impl<C: Clock> Agent for Batcher<C> {
+impl Agent for Batcher {
     fn name(&self) -> &'static str {
         "batcher"
     }
@@ -225,7 +225,7 @@ impl<C: Clock> Agent for Batcher<C> {
     }
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     fn start_turn(&mut self, now_ns: u64) {
         if self.cx.started_ns == 0 {
             self.start(now_ns);
@@ -370,7 +370,7 @@ pub struct Holdings {
 }
 
 /// The invariants of the simulator use these functions.
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     pub const fn raft(&self) -> &Raft {
         &self.cx.raft
     }

@@ -6,13 +6,12 @@
 
 use super::Batcher;
 use crate::agent::rings::commands::LogCommand;
-use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::entry::{Entry, EntryKind};
 use crate::protocol::peer::Report;
 use crate::raft::{FinishedRead, HardStateWrite, LogOp, Message, Role};
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     pub(super) fn handle_ready(&mut self) {
         if self.cx.raft.has_ready() {
             self.handle_ready_with(Vec::new());

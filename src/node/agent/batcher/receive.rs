@@ -12,14 +12,13 @@ use super::service::{Services, kind_of};
 use crate::agent::rings::commands::{
     CatchUpPurpose, CatchUpReply, ConductorRequest, LinkState, PeerMessage, PeerMessageBody,
 };
-use crate::base::clock::Clock;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::base::service::ServiceKind;
 use crate::entry::Member;
 use crate::protocol::peer::Report;
 use crate::raft::Message;
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     pub(super) fn receive_from_conductor(&mut self) -> usize {
         let mut work = 0;
         while let Some(rings) = self.cx.rings.new_peers.pop() {

@@ -7,13 +7,12 @@
 use super::Batcher;
 use crate::agent::repair::{ANSWER_BYTES, clip_answer};
 use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, SenderCommand};
-use crate::base::clock::Clock;
 use crate::base::ids::LogIndex;
 use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::protocol::peer::{CopyState, RepairMessage};
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// Handles a peer's request for entries. Ignores replies, because they belong to this node's own repair, which is over.
     pub(super) fn receive_repair_message(&mut self, slot: usize, message: RepairMessage) {
         let RepairMessage::Fetch { question, first, last } = message else { return };

@@ -8,7 +8,6 @@ use super::status::gauges::read_disk_space;
 use super::status::lag::View;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo, WaitingSearch};
-use crate::base::clock::Clock;
 use crate::base::ids::LogIndex;
 use crate::base::service::ServiceKind;
 use crate::metrics::ConsumerGauges;
@@ -17,7 +16,7 @@ use crate::protocol::peer::{Report, StandbyReport};
 use crate::raft::Message;
 use crate::stream::KnownProducer;
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     fn status_with_view(&mut self) -> (&mut Status, View<'_>) {
         let Self { status, cx, publishing, members, peers, retention, write_times, .. } = self;
         let producers = publishing.producers();

@@ -13,7 +13,7 @@ use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, PublishFrame, ReplyTo};
-use crate::base::clock::{Clock, NS_PER_MS};
+use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;
 use crate::base::service::ServiceKind;
 use crate::entry::OpenProducer;
@@ -29,7 +29,7 @@ const fn is_allowed_on_copy(message: &ClientMessage<'_>) -> bool {
     matches!(message, ClientMessage::StatusQuery { .. } | ClientMessage::UseProducer { .. })
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// Takes publishers' requests while there is capacity. The others wait in the ring (rule 4). Requests of control
     /// connections never wait for capacity: a node with a full disk still answers `status`.
     pub(super) fn take_requests(&mut self) -> usize {
@@ -74,9 +74,7 @@ impl<C: Clock> Batcher<C> {
             BatcherRequest::PublishIf(frame, if_offset) => self.take_condition(frame, if_offset),
             BatcherRequest::PublishTogether(frame, conditions) => {
                 match self.obstacle_to_transaction(&frame, &conditions) {
-                    Some(Refusal { code, text }) => {
-                        Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx)
-                    }
+                    Some(Refusal { code, text }) => Publishing::refuse_frame(frame, code, text, &mut self.cx),
                     None => self.publishing.take_transaction(frame, conditions, &mut self.cx),
                 }
             }
@@ -105,7 +103,7 @@ impl<C: Clock> Batcher<C> {
 
     fn take_events(&mut self, frame: PublishFrame, obstacle: Option<Refusal<PublishErrorCode>>) {
         match obstacle.or_else(|| self.obstacle_to_events(&frame)) {
-            Some(Refusal { code, text }) => Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx),
+            Some(Refusal { code, text }) => Publishing::refuse_frame(frame, code, text, &mut self.cx),
             None => self.publishing.take_events(frame, 0, &mut self.cx),
         }
     }

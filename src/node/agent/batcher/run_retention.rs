@@ -9,7 +9,6 @@ use super::peers::{Peer, Peers};
 use super::retention::{Action, Facts, LocalState, PeerFacts, ReceivedList, Retention, VoterLink};
 use crate::agent::rings::commands::{ArchiveAsker, ArchiveEvent, ArchiveQuery, ArchiveTask, LogCommand};
 use crate::archive::changes::Place;
-use crate::base::clock::Clock;
 use crate::base::ids::{NodeId, Offset};
 use crate::entry::{ArchiveRules, Configuration, Erasure, NEVER, Span, encode_noop, encode_trim};
 use crate::log::{DiskErrorKind, Purged};
@@ -48,7 +47,7 @@ fn gather_facts<'a>(
     }
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// The committed rules.
     pub const fn archive_rules(&self) -> &Arc<ArchiveRules> {
         self.retention.rules()

@@ -14,13 +14,13 @@ use super::retention::ServiceNeeds;
 use super::service::{LogClaim, NotCompared, Services, View, service_start};
 use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{LocalParts, Question};
-use crate::base::clock::{Clock, NS_PER_MS};
+use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::service::ServiceKind::{self, Program, Tables};
 use crate::protocol::client::{CompareOutcome, CompareRequest, PublishErrorCode, ServerMessage};
 use crate::protocol::peer::ServiceReport;
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// Gives this node a service of each kind that has a name and rings.
     #[must_use]
     pub fn with_services(mut self, mut services: [Option<LocalParts>; 2]) -> Self {

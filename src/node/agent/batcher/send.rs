@@ -10,14 +10,13 @@
 
 use super::Batcher;
 use super::checkpoint::encode::CheckpointCopy;
-use crate::base::clock::Clock;
 use crate::base::ids::EntryId;
 use crate::entry::{LogBase, LogStart};
 
 /// A peer gets only the state after this many attempts in which a trim removed entries that the peer had not fetched yet.
 const ATTEMPTS_MAX: u32 = 3;
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// As leader: sends each connected peer its next entries, or the next chunks of a checkpoint.
     pub(super) fn send_to_peers(&mut self) -> usize {
         let mut work = 0;

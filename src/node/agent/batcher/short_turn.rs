@@ -9,7 +9,6 @@
 
 use super::Batcher;
 use crate::agent::rings::commands::{BatcherRequest, LogEvent};
-use crate::base::clock::Clock;
 use crate::base::service::ServiceKind;
 use crate::entry::EntryKind;
 
@@ -20,7 +19,7 @@ pub(super) enum Turn {
     Acknowledging,
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// Returns the work. After zero, the caller must do a whole turn.
     pub(super) fn try_short_turn(&mut self) -> usize {
         let last_turn = std::mem::replace(&mut self.last_turn, Turn::Whole);

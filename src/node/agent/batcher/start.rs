@@ -86,12 +86,12 @@ fn publish_start(
     rings.commit_tail.set_log_start(log_start.offset.0);
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// A batcher that continues from the recovered state.
     pub fn new(
         settings: BatcherSettings,
         start: BatcherStart,
-        clock: C,
+        clock: Box<dyn Clock + Send>,
         mut rings: BatcherRings,
         control: Control,
         counters: &Counters,

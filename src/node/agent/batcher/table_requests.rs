@@ -13,7 +13,6 @@ use super::{Batcher, Publishing};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{IdLengths, PublishFrame, ReplyTo, Rows};
 use crate::agent::service::Question;
-use crate::base::clock::Clock;
 use crate::base::ids::Offset;
 use crate::base::limits::{
     BATCH_EVENTS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, WRITES_MAX,
@@ -54,7 +53,7 @@ fn obstacle_to_ids(IdLengths { least, most }: IdLengths) -> Option<Refusal<Publi
     (least == 0 || most > ID_BYTES_MAX).then(refusal)
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// Why this leader refuses the ids or the rows of a frame.
     pub(super) fn obstacle_to_events(&mut self, frame: &PublishFrame) -> Option<Refusal<PublishErrorCode>> {
         frame.id_bytes.and_then(obstacle_to_ids).or_else(|| self.obstacle_to_rows(frame))
@@ -82,7 +81,7 @@ impl<C: Clock> Batcher<C> {
             text: "only a row without an id can have a condition".to_owned(),
         };
         match self.obstacle_to_rows(&frame).or_else(|| (!is_valid).then(invalid)) {
-            Some(Refusal { code, text }) => Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx),
+            Some(Refusal { code, text }) => Publishing::refuse_frame(frame, code, text, &mut self.cx),
             None => self.publishing.take_condition(frame, if_offset, &mut self.cx),
         }
     }

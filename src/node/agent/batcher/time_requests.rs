@@ -7,7 +7,6 @@
 use super::Batcher;
 use super::log_tail::ReadableEnd;
 use crate::agent::rings::commands::{BatcherReply, CatchUpPurpose, CatchUpRequest, ReplyTo};
-use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{Entry, encode_noop};
 use crate::log::ReadError;
@@ -23,7 +22,7 @@ pub struct WindowEnd {
     needs_leader: bool,
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// Finds the first event that a leader wrote at this time or later, in this node's log. Every node does this, in any role.
     pub(super) fn await_time_search(&mut self, reply_to: ReplyTo, unix_ns: u64) {
         // Acknowledged events can still be in the mapped tail, which the reader doesn't search.

@@ -19,7 +19,7 @@ use super::peers::PeerClock;
 use super::{Batcher, Peer};
 use crate::agent::rings::commands::{PublishFrame, Rows};
 use crate::agent::service::Question;
-use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::NodeId;
 use crate::base::service::ServiceKind::Tables;
 use crate::entry::ClockTimes;
@@ -38,7 +38,7 @@ fn majority_time_ns(mut clocks_ns: Vec<u64>, quorum: usize) -> Option<u64> {
     clocks_ns.into_iter().nth_back(quorum - 1)
 }
 
-impl<C: Clock> Batcher<C> {
+impl Batcher {
     /// As leader: the earliest due time in log time, and the earliest in wall-clock time.
     fn first_due(&self) -> ClockTimes {
         let tables = &self.services[Tables as usize];

@@ -262,7 +262,7 @@ impl Peers {
         slot: usize,
         report: Report,
         start: StartId,
-        clock: &impl Clock,
+        clock: &dyn Clock,
         now_ns: u64,
     ) {
         let peer = &mut self.slots[slot];

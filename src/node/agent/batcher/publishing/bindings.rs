@@ -7,7 +7,6 @@
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
-use crate::base::clock::Clock;
 use crate::base::ids::Offset;
 use crate::base::limits::STORED_FILTER_BYTES_MAX;
 use crate::base::shell::shell_word;
@@ -53,7 +52,7 @@ fn check_binding(binding: Binding<&str>) -> Result<(), String> {
     is_valid.then_some(()).ok_or_else(|| "a consumer's topics or state are not valid".to_owned())
 }
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     pub fn take_opening(&mut self, reply_to: ReplyTo, name: &str, opening: Opening<'_>, cx: &mut Context) {
         if !accepts_events(cx) {
             return cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });

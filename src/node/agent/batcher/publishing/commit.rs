@@ -20,7 +20,7 @@ use crate::protocol::client::{
 };
 use crate::stream::{Applied, ConsumerState, OpenError, Opened, Producers};
 
-impl<C> Publishing<C> {
+impl Publishing {
     /// How far the producers' table is: up to the applied entry, or further with an installed checkpoint. The checksums of
     /// the log and of the table at this position can be compared between nodes.
     pub fn position(&self, log: &LogTail) -> LogPosition {

@@ -13,7 +13,6 @@ use super::{Publishing, Query, WaitingRequest, accepts_events, release};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFrame, ReplyTo, Rows};
-use crate::base::clock::Clock;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::{
     AdvanceItem, ConsumerPosition, EntryError, OpenProducer, PARTITIONS, PositionDetails, ProducerRef,
@@ -24,7 +23,7 @@ use crate::protocol::client::{
 };
 use crate::stream::{Admit, KnownProducer};
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     /// Opens a consumer, or resets it.
     pub fn open_consumer(&mut self, reply_to: ReplyTo, open: OpenProducer<'_>, cx: &mut Context) {
         // On any other node, `open_producer` replies that it is not the leader.

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use super::Publishing;
 use crate::agent::rings::commands::PublishFrame;
 use crate::archive::KeepFilter;
-use crate::base::clock::Clock;
 use crate::entry::{DEAD_LETTER_SUFFIX, RETRY_SUFFIX, checked_events};
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     /// `None`: there are no erasures.
     fn follow_erasures(&mut self) -> Option<&KeepFilter> {
         self.rules.newest_erasure()?;

@@ -13,7 +13,6 @@ use super::rows::hash_of;
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::PublishFrame;
-use crate::base::clock::Clock;
 use crate::base::ids::{Epoch, Offset, Sequence};
 use crate::base::service::ServiceKind;
 use crate::entry::{
@@ -54,7 +53,7 @@ impl ExpiryQuery {
     }
 }
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     pub const fn awaits_due_rows(&self) -> bool {
         self.due.is_open
     }

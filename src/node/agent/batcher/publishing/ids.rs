@@ -12,14 +12,13 @@ use super::positions::Skip;
 use super::{Publishing, WaitingRequest, ack_run, acknowledge, refuse_events, release};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::PublishFrame;
-use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::units::duration_text;
 use crate::entry::{EventView, checked_events, raw_events};
 use crate::protocol::client::{AckKind, PublishErrorCode};
 use crate::stream::{Admit, FullPool, HashedId, Producers};
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     /// The id of the first event in `bytes`, which are the rest of `frame`.
     #[inline]
     pub(super) fn hash_id<'a>(&self, frame: &PublishFrame, bytes: &'a [u8]) -> Option<HashedId<'a>> {

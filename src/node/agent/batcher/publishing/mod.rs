@@ -118,8 +118,8 @@ const fn ack_run(id: ProducerId, first_sequence: Sequence, first_offset: Offset,
 }
 
 /// The state of publishing. Its fields are private, so other parts of the batcher can't change them.
-pub struct Publishing<C> {
-    clock: C,
+pub struct Publishing {
+    clock: Box<dyn Clock + Send>,
     batch: OpenBatch,
     /// Measures how long each batch waits, and for which node.
     batch_clock: BatchClock,
@@ -178,9 +178,9 @@ fn accepts_events(cx: &Context) -> bool {
     cx.raft.is_leader() && !cx.control.is_draining()
 }
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     pub fn new(
-        clock: C,
+        clock: Box<dyn Clock + Send>,
         settings: &BatcherSettings,
         producers: Producers,
         applied: LogPosition,
@@ -213,8 +213,8 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    pub const fn clock(&self) -> &C {
-        &self.clock
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.clock
     }
 
     pub const fn producers(&self) -> &Producers {

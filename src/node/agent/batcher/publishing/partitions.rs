@@ -12,7 +12,6 @@ use super::programs::Crashes;
 use super::{Publishing, WaitingRequest, accepts_events};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
-use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset, ProducerId};
 use crate::entry::{
     Binding, OpenProducer, PARTITIONS, Passing, encode_delete_producer, encode_open_producer, partition_name,
@@ -29,7 +28,7 @@ fn partition_names(consumer: &str) -> impl Iterator<Item = String> {
     (0..PARTITIONS).map(move |partition| partition_name(consumer, partition))
 }
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     /// The names and ids under which a consumer has positions, as of the end of the log. They are in the order of the partitions.
     pub(super) fn list_partitions(&self, consumer: &str) -> Vec<(String, ProducerId)> {
         let find = |name: String| {

@@ -11,7 +11,6 @@ use super::waiters::Waiter;
 use super::{Publishing, WaitingRequest};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{ConnectionId, PublishFrame};
-use crate::base::clock::Clock;
 use crate::base::ids::{Offset, ProducerId, Sequence};
 use crate::entry::{
     AdvanceItem, ConsumerPosition, EventView, POSITIONS_MAX, PositionDetails, encode_advance,
@@ -82,7 +81,7 @@ impl OpenPositions {
     }
 }
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     /// Skips the sequence of a new event (`Admit::Append`), so that neither the event nor a retry is stored. For a publisher, `position`
     /// carries the next sequence.
     pub(super) fn use_up_sequence(

@@ -16,7 +16,7 @@ use super::{Publishing, WaitingRequest, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, ReplyTo};
-use crate::base::clock::{Clock, NS_PER_S};
+use crate::base::clock::NS_PER_S;
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::limits::ABANDONED_AFTER_NS;
 use crate::entry::{OpenProducer, encode_delete_producer, encode_noop, encode_open_producer, validate_name};
@@ -44,7 +44,7 @@ pub(super) fn check_name(name: &str) -> Result<(), &'static str> {
     validate_name(name).map_err(|_| "it is empty, too long or contains a control character")
 }
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     pub fn open_producer(&mut self, reply_to: ReplyTo, open: OpenProducer<'_>, cx: &mut Context) {
         let ReplyTo { connection, request_id } = reply_to;
         if let Err(text) = check_name(open.name) {

@@ -46,7 +46,7 @@ pub struct Queries {
     next_token: u64,
 }
 
-impl<C> Publishing<C> {
+impl Publishing {
     pub fn answer_commit_query(&mut self, reply_to: ReplyTo, leader_required: bool, cx: &mut Context) {
         if leader_required {
             self.ask_quorum(reply_to, Query::Commit, cx)

@@ -17,7 +17,7 @@ use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{ConnectionId, PublishFrame};
 use crate::agent::service::Question;
 use crate::base::checksum::hash64;
-use crate::base::clock::{Clock, NS_PER_S};
+use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
 use crate::entry::{RowChange, checked_events, encode_begin_tables};
 use crate::protocol::client::{Condition, PublishErrorCode};
@@ -124,7 +124,7 @@ impl Conditions {
     }
 }
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     /// Appends the entry that begins the tables, if the log lacks it. Call this before a row is added to the batch.
     pub(super) fn begin_tables(&mut self, cx: &mut Context) {
         if self.producers.can_begin_tables() && self.append_request(cx, encode_begin_tables).is_some() {

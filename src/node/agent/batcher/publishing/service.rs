@@ -12,7 +12,6 @@ use super::consumers::Outputs;
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::service::ServiceOutputs;
-use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset, ProducerId};
 use crate::base::service::ServiceKind;
 use crate::entry::{
@@ -20,7 +19,7 @@ use crate::entry::{
     encode_state_part, validate_name,
 };
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     pub const fn service_position(&self) -> Offset {
         self.service_position
     }

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 
 use super::Publishing;
 use crate::agent::batcher::context::Context;
-use crate::base::clock::Clock;
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::limits::BATCH_EVENTS_MAX;
 use crate::entry::{
@@ -87,7 +86,7 @@ impl States {
     }
 }
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     /// The rows among these events that change the state of another consumer than `writer`.
     fn find_foreign_rows<'a>(&self, writer: ProducerId, events: &'a [u8]) -> Vec<EventView<'a>> {
         if self.states.by_table.is_empty() {

@@ -13,7 +13,6 @@ use super::positions::Skip;
 use super::{Publishing, WaitingRequest, accepts_events, ack_run, refuse_events, release};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{PublishFrame, Rows};
-use crate::base::clock::Clock;
 use crate::base::ids::{Offset, Sequence};
 use crate::entry::{ProducerRef, checked_events, raw_events};
 use crate::protocol::client::{AckKind, AckRun, Condition, PublishErrorCode};
@@ -34,7 +33,7 @@ fn ack_all(frame: &PublishFrame, first_offset: Offset, kind: AckKind) -> AckRun 
     AckRun { count: count_events(frame) as u32, ..first }
 }
 
-impl<C: Clock> Publishing<C> {
+impl Publishing {
     /// Takes a frame with one row, which is stored only if its key has this version. Zero: if it has no row.
     pub fn take_condition(&mut self, frame: PublishFrame, version: Offset, cx: &mut Context) {
         let row = checked_events(&frame.events).next().and_then(|event| event.row());

@@ -16,7 +16,7 @@ use super::{Services, View, has_later_state};
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::publishing::Publishing;
 use crate::base::checksum::fold64;
-use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::NodeId;
 use crate::base::service::{ServiceCondition, ServiceKind};
 use crate::entry::{Entry, StatePart};
@@ -278,7 +278,7 @@ impl Services {
     }
 
     /// Appends the parts that have arrived.
-    pub fn append_parts(&mut self, publishing: &mut Publishing<impl Clock>, cx: &mut Context) -> usize {
+    pub fn append_parts(&mut self, publishing: &mut Publishing, cx: &mut Context) -> usize {
         let mut work = 0;
         while !self.parts.is_empty()
             && publishing.has_capacity(cx)

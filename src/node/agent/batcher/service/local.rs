@@ -22,7 +22,7 @@ use crate::agent::service::{
     ServiceEvent,
 };
 use crate::base::checksum::fold64;
-use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::service::{ServiceCondition, ServiceKind};
 use crate::entry::{ClockTimes, Entry, Proof, StatePart};
@@ -266,7 +266,7 @@ impl LocalService {
 
 impl Services {
     /// Adds the service's outputs to the open batch, and handles its answers and reports.
-    pub fn take_from_service(&mut self, publishing: &mut Publishing<impl Clock>, cx: &mut Context) -> usize {
+    pub fn take_from_service(&mut self, publishing: &mut Publishing, cx: &mut Context) -> usize {
         let Some(local) = &mut self.local else { return 0 };
         let mut work = 0;
         while work < cx.settings.limits.requests_limit

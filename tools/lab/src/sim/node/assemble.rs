@@ -185,7 +185,7 @@ impl Site<'_> {
                 batcher: Batcher::new(
                     self.batcher_settings(),
                     booted.start,
-                    clock.clone(),
+                    Box::new(clock.clone()),
                     batcher,
                     control.clone(),
                     counters,

@@ -60,6 +60,9 @@ pub struct SimClock {
     local: LocalClock,
 }
 
+// SAFETY: the simulation runs all agents on its own thread, so no clock leaves that thread.
+unsafe impl Send for SimClock {}
+
 impl SimClock {
     #[must_use]
     pub const fn new(world: SharedWorld, host: Host, local: LocalClock) -> Self {

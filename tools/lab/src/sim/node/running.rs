@@ -40,7 +40,7 @@ pub(super) const SENDERS: u32 = 20;
 
 /// The agents that only a node that takes part has.
 pub struct Serving {
-    pub batcher: Batcher<SimClock>,
+    pub batcher: Batcher,
     pub writer: LogWriter<SimDisk, SimClock>,
     pub reader: Reader<SimDisk, SimClock>,
     /// The index is the kind of service.

@@ -48,6 +48,9 @@ pub struct TestClock {
     pub step_ns: Rc<Cell<u64>>,
 }
 
+// SAFETY: a test runs all agents on its own thread, so no clock leaves that thread.
+unsafe impl Send for TestClock {}
+
 impl Clock for TestClock {
     fn now_ns(&self) -> u64 {
         self.mono_ns.replace(self.mono_ns.get() + self.step_ns.get())
@@ -203,7 +206,7 @@ pub fn settings(identity: Identity, limits: BatcherLimits) -> BatcherSettings {
 pub struct Bench {
     /// The disk's progress.
     pub disk_progress: DiskProgress,
-    pub batcher: Batcher<TestClock>,
+    pub batcher: Batcher,
     pub clock: TestClock,
     pub control: Control,
     pub counters: Counters,
@@ -242,8 +245,14 @@ impl Bench {
         clock.mono_ns.set(1_000_000);
         let settings = settings(booted.identity, limits);
         let disk_progress = booted.start.disk_progress.clone();
-        let batcher =
-            Batcher::new(settings, booted.start, clock.clone(), rings.batcher, control.clone(), &counters);
+        let batcher = Batcher::new(
+            settings,
+            booted.start,
+            Box::new(clock.clone()),
+            rings.batcher,
+            control.clone(),
+            &counters,
+        );
         let mut bench = Self {
             batcher,
             disk_progress,

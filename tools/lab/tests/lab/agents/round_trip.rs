@@ -41,7 +41,7 @@ const ROUND_TRIPS: u64 = 100;
 struct Node {
     disk: SimDisk,
     dispatcher: Dispatcher<PipeNet>,
-    batcher: Batcher<TestClock>,
+    batcher: Batcher,
     writer: LogWriter<SimDisk, TestClock>,
     delivery: DeliveryRings<PipeStream>,
     reader: ReaderRings<SimFile>,
@@ -77,7 +77,7 @@ impl Node {
             batcher: Batcher::new(
                 settings,
                 booted.start,
-                clock.clone(),
+                Box::new(clock.clone()),
                 rings.batcher,
                 control.clone(),
                 &counters,

@@ -1,7 +1,7 @@
 //! The replies about consumers and services.
 
 use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence};
-use tercet::entry::Replay;
+use tercet::entry::{Replay, Span};
 use tercet::protocol::client::{
     AckKind, AckRun, AdvanceOutcome, Assignment, CompareOutcome, ConsumerBinding, ConsumerDetails,
     ConsumerOpened, ConsumerRow, QueryOutcome, Replies, ServerMessage, Waiting, WorkerRow,
