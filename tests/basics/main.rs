@@ -32,4 +32,3 @@ mod states;
 mod takeovers;
 mod tidy;
 mod waiting;
-mod word_budgets;
