@@ -224,6 +224,7 @@ impl StateOfEvent {
     }
 
     /// A crash can come between the events of a batch. So no event may depend on a later one, or change what that one has read.
+    /// The rule ignores the keys, so a wrong handler fails in its first test, and not when two events first share a key.
     fn lock_for(&self, key: &[u8]) -> Result<MutexGuard<'_, Rows>, Error> {
         self.check_key(key)?;
         let mut rows = self.state.lock();

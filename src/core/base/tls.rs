@@ -46,6 +46,7 @@ impl Validity {
     }
 
     /// When the certificate should be renewed: 30 days before its end, or a quarter of its validity if that is shorter.
+    /// With 30 days alone, a short-lived certificate would always cause a warning.
     #[must_use]
     pub fn renewal(&self) -> SystemTime {
         let whole = self.end.duration_since(self.start).unwrap_or_default();

@@ -14,7 +14,7 @@ use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
 
 const FIXED_BYTES: usize = 3;
-/// An event is not stored if another one with the same topic has this id.
+/// An event is not stored if another one with the same topic has this id. Of several such attributes, only the first counts.
 pub const ID_ATTRIBUTE: &str = "tercet.id";
 /// If an event with an id has this attribute, a repetition must share only the topic and this value.
 pub const INPUT_ATTRIBUTE: &str = "tercet.input";

@@ -13,6 +13,8 @@ pub const RETRY_ATTRIBUTE: &str = "tercet.retry";
 pub const KEY_ATTRIBUTE: &str = "key";
 
 /// The partition of an event. A retry belongs to the partition of its original.
+///
+/// Without a key, the hash of the offset decides. That spread is even over time, but 64 events in a row use only 16 to 32 partitions.
 pub fn partition_of<'a>(offset: Offset, attributes: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> usize {
     let mut original = offset.0;
     for (name, value) in attributes {

@@ -15,7 +15,8 @@ use crate::base::ids::Sequence;
 
 /// The delete of a due row has this attribute: the offset of that row, in decimal digits.
 pub const EXPIRED_ATTRIBUTE: &str = "tercet.expired";
-/// The delayed events of a topic wait in the table whose name is this prefix and the topic.
+/// The delayed events of a topic wait in the table whose name is this prefix and the topic. With a suffix, a reader of `orders.*`
+/// would get them at once.
 pub const LATER_PREFIX: &str = "tercet.later.";
 /// An empty event here follows an erasure in a cluster with a service.
 pub const ERASURES_TOPIC: &str = "tercet.erasures";

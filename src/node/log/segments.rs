@@ -130,6 +130,8 @@ impl<F: DiskFile> Segments<F> {
 
     /// Removes the segments that `next` supersedes. `is_cut` says that `next` starts before the end of the written entries. Then the last
     /// remaining segment is sealed and synced at once; otherwise the caller seals it later. Returns whether a seal was written.
+    ///
+    /// An empty segment is superseded too, so repeated crashes don't collect files.
     pub fn supersede(&mut self, at: Tail, next: &SegmentHeader, is_cut: bool) -> Result<bool, DiskError> {
         let kept = self.live.iter().filter(|live| live.segment.base_index() < next.base_index).count();
         // After a torn write before the log's first entry, there is no segment to seal.

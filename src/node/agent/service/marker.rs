@@ -14,7 +14,7 @@ use memmap2::{MmapMut, MmapOptions};
 
 use crate::base::ids::{COUNTER_MAX, Offset};
 
-/// After this many ends at one event, the next start leaves the service stopped.
+/// After this many ends at one event, the next start leaves the service stopped. A single end can be a coincidence.
 const ENDS_MAX: u64 = 3;
 /// The numbers in the file: the event that is being applied or zero, the event of the last end, and the ends at that event.
 const CURRENT: usize = 0;

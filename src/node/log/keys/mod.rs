@@ -1,4 +1,4 @@
-//! Key filters: files that say which parts of a segment or an archive file can't have a key (decision 0036). The reader writes and reads
+//! Key filters: files that say which parts of a segment or an archive file can't have a key (decision 0021). The reader writes and reads
 //! them.
 //!
 //! A filter only repeats its *source*, and its name identifies the contents of that source. So it is not synced: a missing or damaged filter

@@ -12,7 +12,7 @@ use crate::base::prefetch::prefetch;
 /// so its order has no effect.
 #[derive(Clone, Debug)]
 pub(super) struct Index<const TABLES: usize> {
-    /// Empty until the first row.
+    /// Empty until the first row. Several tables grow one by one, so that no rehash pauses the node for long.
     tables: Vec<HashTable<u32>>,
     /// Clients don't know this number, so they can't choose keys that collide.
     secret: u128,

@@ -146,7 +146,8 @@ impl DiskWatch {
     }
 
     /// Whether the log writer owes a report: of entries that are not stable here, or of the hard state. On a leader: whether
-    /// other voters store entries that this disk lacks, or followers wait for old entries from it.
+    /// other voters store entries that this disk lacks, or followers wait for old entries from it. The commit index alone would not show
+    /// that, because nothing is committed while followers wait for entries that only this disk has.
     fn is_report_owed(
         &mut self,
         raft: &Raft,

@@ -9,6 +9,8 @@ use crate::tables::Tables;
 pub struct Puts {
     refusal: Option<Refusal<PublishErrorCode>>,
     /// A recent copy of the rows, while this leader's tables are full. A put that makes no row larger is still accepted.
+    /// The copy is a little old, but no row can pass its size there, so the limit holds. Asking the tables for each put would stop a
+    /// publisher's stream.
     full_rows: Option<Box<Tables>>,
 }
 

@@ -80,6 +80,7 @@ impl Retention {
     }
 
     /// As leader: the first entry that snapshots need, and the first event that is not safely archived. No trim may pass either.
+    /// The parts of a snapshot have the offset of the next event, so only an index can protect them.
     pub fn protected_log_start(&self, services: ServiceNeeds, facts: &Facts<'_>) -> LogStart {
         LogStart { index: services.saved, offset: self.archive_trim_bound(facts) }
     }
