@@ -141,7 +141,7 @@ pub fn read_body(
 pub struct Lines {
     body: Body,
     budget: Arc<Budgets>,
-    /// A longer line is returned before its end has arrived, because `events/input.rs` refuses it anyway.
+    /// A longer line is returned before its end has arrived, because `ops/import/input.rs` refuses it anyway.
     line_bytes_max: usize,
     /// The lines that `read` is returning.
     complete: Part,

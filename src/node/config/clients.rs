@@ -1,4 +1,4 @@
-//! Parses the file of `security.clients`, which says what each client with a certificate may do. `node/security.rs` reads the file, also
+//! Parses the file of `security.clients`, which says what each client with a certificate may do. `lifecycle/security.rs` reads the file, also
 //! while the node runs, and applies the result.
 
 use toml::Spanned;

@@ -2,7 +2,7 @@
 //!
 //! A check in the handshake alone would fail, because the clients file and the CAs can change while connections are open. A check of the
 //! shared rules for each message would need a lock. So each connection has a copy of its permissions ([`User`]), and [`Access`] counts the
-//! changes, which the supervisor makes (`node/security.rs`). After a change, the agents close the connections that it concerns.
+//! changes, which the supervisor makes (`lifecycle/security.rs`). After a change, the agents close the connections that it concerns.
 //!
 //! [`Access`] also remembers the connections without TLS for the status, and which uses and refusals it has logged.
 

@@ -224,7 +224,7 @@ impl SimNode {
         self.running.as_ref().and_then(Running::serving)
     }
 
-    /// As `node/security.rs` does. A restart ends it.
+    /// As `lifecycle/security.rs` does. A restart ends it.
     pub fn set_client_refusal(&self, refusal: Option<ClientRefusal>) {
         if let Some(running) = &self.running {
             running.control.set_client_refusal(refusal);
