@@ -84,10 +84,11 @@ def read_maximum() -> Headline:
 
     cores = f"3 nodes and the client share {series.cores} cores"
     others = (
-        f"NATS JetStream: {rate('NATS JetStream, 3 nodes, sync always')}, "
+        f"NATS JetStream, from a Python client: {rate('NATS JetStream, 3 nodes, sync always')}, "
         f"or {rate('NATS JetStream, 3 nodes, default sync')} without a flush"
     )
-    return Headline("maximum rate of a new log, with a flush", cores, rate("Tercet, 3 nodes"), others)
+    own = f"{rate('Tercet, 3 nodes')} from `tercet bench`"
+    return Headline("maximum rate of a new log, with a flush", cores, own, others)
 
 
 def format_headlines(headlines: Sequence[Headline]) -> Iterator[str]:
@@ -101,8 +102,18 @@ def describe_origins(describe: Callable[[Series], str]) -> str:
     return "; ".join(sorted({describe(Series(name)) for name in QUOTED_SERIES}))
 
 
+def describe_build() -> Iterator[str]:
+    if any(Series(name).build == "PGO" for name in QUOTED_SERIES):
+        yield (
+            "\nTercet was built with profile-guided optimization (PGO), as its packages are. "
+            "`cargo build --release` makes no such build. "
+            "To make one, run `rustup component add llvm-tools` and `tools/packages/build-pgo`."
+        )
+
+
 def describe_method() -> Iterator[str]:
     yield f"\nMeasured on {describe_origins(lambda one: f'{one.processor}, {one.build}, commit {one.commit}')}."
+    yield from describe_build()
     if "--lock-cache" in Series("all-features").text:
         yield (
             "\nIn this table's runs at 65,000 events/s, the nodes reused the files of expired log segments, "
@@ -153,7 +164,7 @@ def write_summaries() -> None:
     write_section(RESULTS_PAGE, "headlines", [*format_headlines(headlines), *describe_method()])
     short = format_headlines([line for line in headlines if line.case in README_CASES])
     machine = f"\nAll figures are from a virtual machine ({describe_origins(lambda one: one.processor)})."
-    write_section(README, "headlines", [*short, describe_failover(), machine])
+    write_section(README, "headlines", [*short, describe_failover(), machine, *describe_build()])
     CHART.write_text(draw(list(list_chart_rows(headlines))))
     copy_details()
 
