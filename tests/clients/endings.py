@@ -93,6 +93,9 @@ class Endings(unittest.TestCase):
             assert script.stdout
             script.stdout.readline()
             os.kill(node, signal.SIGSTOP)
+            # Its threads stop one after the other.
+            while not all(") T " in stat.read_text() for stat in Path(f"/proc/{node}/task").glob("*/stat")):
+                time.sleep(0.001)
             try:
                 self.assertRaises(subprocess.TimeoutExpired, script.communicate, b"\n", timeout=2)
             finally:

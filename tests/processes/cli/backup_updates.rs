@@ -84,6 +84,7 @@ fn update_copies_only_new_and_damaged_parts() {
         assert_eq!(list_log_objects(&backup).len(), 5, "a small last part is replaced");
     }
 
+    let damaged_bytes: u64 = parts[1..3].iter().map(|part| fs::metadata(part).unwrap().len()).sum();
     let mut bytes = fs::read(&parts[1]).unwrap();
     bytes[MIB as usize] ^= 1;
     fs::write(&parts[1], bytes).unwrap();
@@ -91,7 +92,7 @@ fn update_copies_only_new_and_damaged_parts() {
     let verify = || run(&["log", "verify", "--data-dir", backup.to_str().unwrap()]);
     verify().expect_code(4).expect_line(parts[1].to_str().unwrap());
     let repaired = tercet(&cluster, &format!("backup --json --update {}", backup.display())).expect_code(0);
-    assert!((15 * MIB..=16 * MIB).contains(&repaired.json()["bytes"].as_u64().unwrap()));
+    assert_eq!(repaired.json()["bytes"], damaged_bytes);
     repaired.expect_line("was missing or damaged (and 1 more)");
     verify().expect_code(0);
 
