@@ -12,7 +12,6 @@ import datetime
 import decimal
 import faulthandler
 import fractions
-import inspect
 import multiprocessing
 import os
 import pathlib
@@ -257,17 +256,19 @@ class SendMany(unittest.TestCase):
 
 
 class Package(unittest.TestCase):
-    def test_stub_has_the_texts_of_the_module(self) -> None:
-        stub = ast.parse(pathlib.Path(tercet.__file__).with_suffix(".pyi").read_text())
-        classes = [node for node in stub.body if isinstance(node, ast.ClassDef) and not node.name.startswith("_")]
-        self.assertEqual(len(classes), len(tercet.__all__))
-        for node in classes:
-            found = getattr(tercet, node.name)
-            self.assertEqual(ast.get_docstring(node), inspect.getdoc(found), node.name)
-            for part in node.body:
-                if isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef) and not part.name.startswith("_"):
-                    text = inspect.getdoc(getattr(found, part.name))
-                    self.assertEqual(ast.get_docstring(part), text, f"{node.name}.{part.name}")
+    def test_stub_has_types_and_docstrings(self) -> None:
+        # PyO3 writes `Any` or `Incomplete` where an annotation is missing, and mypy accepts both.
+        stub = ast.parse(pathlib.Path(tercet.__file__).with_name("_tercet.pyi").read_text())
+        classes = [node for node in stub.body if isinstance(node, ast.ClassDef) and node.name in tercet.__all__]
+        members = [member for owner in classes for member in owner.body]
+        methods = [member for member in members if isinstance(member, ast.FunctionDef | ast.AsyncFunctionDef)]
+        self.assertIn("run", [method.name for method in methods])
+        for method in methods:
+            if method.name.endswith("__") or not method.name.startswith("_"):
+                signature = ast.unparse(method.args) + ast.unparse(method.returns or ast.Name("Any"))
+                self.assertNotRegex(signature.replace("Coroutine[Any, Any,", ""), r"\b(Any|Incomplete)\b", method.name)
+            if not method.name.startswith("_"):
+                self.assertTrue(ast.get_docstring(method), method.name)
 
     def test_table_has_all_events(self) -> None:
         with CLUSTER.publisher("tables") as publisher:

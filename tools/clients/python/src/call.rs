@@ -8,6 +8,7 @@ use client::{Client, Error};
 use pyo3::prelude::*;
 
 use crate::error::{bad_input, to_exception};
+use crate::hint::Hint;
 use crate::log::{pass_on, pass_on_last};
 
 /// How long a signal can wait for its handler, if it arrives right before the network is awaited.
@@ -141,6 +142,7 @@ impl Timeout {
 
 impl FromPyObject<'_, '_> for Timeout {
     type Error = PyErr;
+    const INPUT_TYPE: Hint = <Option<f64> as FromPyObject>::INPUT_TYPE;
 
     fn extract(seconds: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         if seconds.is_none() { Ok(Self::FOREVER) } else { Self::new(seconds.extract()?) }

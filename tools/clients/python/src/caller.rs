@@ -11,7 +11,7 @@ use pyo3::types::{PyBytes, PyType};
 use crate::async_calls::{AsyncCall, AsyncCalls, Owner};
 use crate::call::{Timeout, call, release};
 use crate::error::{bad_input, to_exception};
-use crate::event::{Data, Options};
+use crate::event::{Attributes, Data, Options};
 use crate::log::pass_on;
 use crate::pickle::{Reduced, reduce};
 
@@ -108,7 +108,7 @@ impl Caller {
         py: Python<'_>,
         topic: &str,
         body: Data<'_>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Reply> {
@@ -118,12 +118,13 @@ impl Caller {
     }
 
     /// For `call_async`. `None`: the window is full, and the call was not taken.
+    #[pyo3(signature = (calls, topic, body, attributes, priority, timestamp_ns) -> "_AsyncCall[Reply] | None")]
     fn _start_call(
         &self,
         calls: &AsyncCalls,
         topic: &str,
         body: Data<'_>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Option<AsyncCall>> {
@@ -139,6 +140,7 @@ impl Caller {
     }
 
     /// For `call_async`.
+    #[pyo3(signature = (calls) -> "_AsyncCall[object]")]
     fn _start_wait_for_space(&self, calls: &AsyncCalls) -> PyResult<AsyncCall> {
         let caller = self.get()?;
         calls.start(Owner::of(self), move || caller.wait_for_space())
@@ -153,7 +155,7 @@ impl Caller {
         py: Python<'_>,
         topic: &str,
         body: Data<'_>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<u64> {
@@ -218,7 +220,7 @@ impl Caller {
         slf
     }
 
-    #[pyo3(signature = (kind, error, trace))]
+    #[pyo3(signature = (kind: "type[BaseException] | None", error: "BaseException | None", trace: "TracebackType | None"))]
     fn __exit__(
         &self,
         py: Python<'_>,

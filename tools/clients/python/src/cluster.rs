@@ -92,15 +92,13 @@ impl Cluster {
 #[pymethods]
 impl Cluster {
     #[new]
-    #[pyo3(signature = (servers=None, *, tls_cert=None, timeout=30.0, client_name="tercet-python".to_owned(), spin=0.0,
-        retry_forever=false),
-        text_signature = "(servers=None, *, tls_cert=None, timeout=30.0, client_name='tercet-python', spin=0.0, retry_forever=False)")]
+    #[pyo3(signature = (servers=None, *, tls_cert=None, timeout=30.0, client_name="tercet-python", spin=0.0, retry_forever=false))]
     fn new(
         py: Python<'_>,
         servers: Option<String>,
         tls_cert: Option<PathBuf>,
         timeout: f64,
-        client_name: String,
+        client_name: &str,
         spin: f64,
         retry_forever: bool,
     ) -> PyResult<Self> {
@@ -118,13 +116,14 @@ impl Cluster {
                 .with_timeout(limit.get())
                 .with_spin(spin_time.get())
                 .with_retry_forever(retry_forever)
-                .with_client_name(&client_name)
+                .with_client_name(client_name)
                 .with_check(check_signals);
             match &tls_cert {
                 Some(path) => cluster.with_tls_cert(path),
                 None => Ok(cluster),
             }
         })?;
+        let client_name = client_name.to_owned();
         let settings = Settings { servers, tls_cert, timeout, client_name, spin, retry_forever };
         Ok(Self {
             cluster,
@@ -179,8 +178,8 @@ impl Cluster {
 
     /// Reads events in order. The subscriber is an iterator, which waits for new events.
     ///
-    /// `filter` is a topic, a prefix that ends in "*", or a list of up to 32; "" selects everything. `start` is
-    /// "earliest", "latest", an offset, a position (`Subscriber.position`), or a `datetime` with a time zone.
+    /// `filter` is a topic, a prefix that ends in "*", or a list of up to 32; the default "" selects everything. `start` is
+    /// "earliest" (the default), "latest", an offset, a position (`Subscriber.position`), or a `datetime` with a time zone.
     /// If retention has deleted events of that time, this raises `NotFound`. `strict` has no effect.
     ///
     /// The iteration ends before `until`, which is an offset or a `datetime`. With `until_end`, it ends after
@@ -303,6 +302,7 @@ impl Cluster {
     }
 
     /// For `commit_async`.
+    #[pyo3(signature = (calls, transaction) -> "_AsyncCall[Committed]")]
     fn _start_commit(slf: Py<Self>, calls: &AsyncCalls, transaction: &Transaction) -> PyResult<AsyncCall> {
         let transaction = transaction.prepare_commit()?.clone();
         calls.start(Owner::of(slf.get()), move || slf.get().commit_and_wait(&transaction))
@@ -350,6 +350,7 @@ impl Cluster {
     /// Lets a consumer continue somewhere else, and returns the offset. `to` is one of the starts of
     /// `subscribe`, or "next", which passes missing events. A program that uses the consumer gets an error, and
     /// must open it again.
+    #[pyo3(signature = (name, to: "_Start"))]
     fn reset_consumer(&self, py: Python<'_>, name: &str, to: &Bound<'_, PyAny>) -> PyResult<u64> {
         let to = match to.extract::<&str>() {
             Ok("next") => client::ResetTo::Next,
@@ -366,6 +367,7 @@ impl Cluster {
 
     /// Asks each server for its status, for at most two seconds. A server that doesn't answer has an error
     /// instead.
+    #[pyo3(signature = () -> "dict[str, NodeStatus | Error]")]
     fn status<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let servers = PyDict::new(py);
         for (server, answer) in call(py, || self.cluster.status())? {
@@ -378,6 +380,7 @@ impl Cluster {
         Ok(servers)
     }
 
+    #[pyo3(signature = () -> "tuple[tuple[()], dict[str, object]]")]
     fn __getnewargs_ex__(&self) -> ((), Settings) {
         ((), self.settings.clone())
     }

@@ -176,6 +176,7 @@ impl Consumer {
 
     /// The attempt has failed, and its outputs are dropped. The event comes again later. After
     /// `tercet.Reject`, it is a dead letter.
+    #[pyo3(signature = (error: "BaseException | str"))]
     fn fail(&self, py: Python<'_>, error: &Bound<'_, PyAny>) -> PyResult<()> {
         self.check_idle()?;
         self.fail_attempt(py, error)
@@ -235,6 +236,7 @@ impl Consumer {
 
     /// Like `run`, in an event loop: the handler can be a coroutine function, and other tasks run while it
     /// waits.
+    #[pyo3(signature = (handler: "Callable[[Event, Outputs], object]") -> "Coroutine[Any, Any, None]")]
     fn run_async<'py>(slf: &Bound<'py, Self>, handler: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
         slf.py().import("tercet._asyncio")?.call_method1("run", (slf, handler))
     }
@@ -329,7 +331,7 @@ impl Consumer {
         slf
     }
 
-    #[pyo3(signature = (kind, error, trace))]
+    #[pyo3(signature = (kind: "type[BaseException] | None", error: "BaseException | None", trace: "TracebackType | None"))]
     fn __exit__(
         slf: &Bound<'_, Self>,
         kind: &Bound<'_, PyAny>,

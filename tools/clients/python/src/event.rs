@@ -8,6 +8,7 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMapping, PyMemoryView, PyString, PyTuple, PyType};
 
+use crate::hint::{Hint, alias};
 use crate::pickle::{Reduced, reduce};
 use crate::watcher::Change;
 
@@ -211,6 +212,7 @@ pub struct Data<'a>(pub Cow<'a, [u8]>);
 
 impl<'a> FromPyObject<'a, '_> for Data<'a> {
     type Error = PyErr;
+    const INPUT_TYPE: Hint = alias("_Data");
 
     fn extract(data: Borrowed<'a, '_, PyAny>) -> PyResult<Self> {
         if data.is_instance_of::<PyBytes>() {
@@ -228,10 +230,22 @@ impl<'a> FromPyObject<'a, '_> for Data<'a> {
     }
 }
 
+/// A mapping, or pairs. [`Options::with_event`] reads them.
+#[derive(Clone, Copy)]
+pub struct Attributes<'a, 'py>(Borrowed<'a, 'py, PyAny>);
+
+impl<'a, 'py> FromPyObject<'a, 'py> for Attributes<'a, 'py> {
+    type Error = PyErr;
+    const INPUT_TYPE: Hint = alias("_Attributes");
+
+    fn extract(attributes: Borrowed<'a, 'py, PyAny>) -> PyResult<Self> {
+        Ok(Self(attributes))
+    }
+}
+
 /// The optional parts of a new event.
 pub struct Options<'a, 'py> {
-    /// A mapping, or pairs.
-    pub attributes: Option<&'a Bound<'py, PyAny>>,
+    pub attributes: Option<Attributes<'a, 'py>>,
     pub priority: u8,
     pub timestamp_ns: Option<u64>,
 }
@@ -246,7 +260,7 @@ impl Options<'_, '_> {
     ) -> PyResult<T> {
         let mut event = client::Event::new(topic, &body.0).with_priority(self.priority);
         event.timestamp_unix_ns = self.timestamp_ns;
-        let Some(attributes) = self.attributes else { return send(event) };
+        let Some(Attributes(attributes)) = self.attributes else { return send(event) };
         // They keep the texts and bytes.
         let pairs: Vec<(Bound<'_, PyString>, Bound<'_, PyAny>)> = crate::ending::convert(|| {
             let pairs = match attributes.cast::<PyMapping>() {

@@ -1,4 +1,4 @@
-//! The client for Python. `python/tercet/__init__.pyi` describes the package.
+//! The client for Python. Its classes have the docstrings and the types of the package's stub; see [`hint`].
 
 mod arrow;
 mod async_calls;
@@ -10,6 +10,7 @@ mod ending;
 mod error;
 mod event;
 mod handle;
+mod hint;
 mod log;
 mod outputs;
 mod pickle;
@@ -55,7 +56,7 @@ mod module {
     use pyo3::prelude::*;
 
     #[pymodule_init]
-    fn start(module: &Bound<'_, PyModule>) -> PyResult<()> {
-        crate::log::start(module.py())
+    fn start(py: Python<'_>) -> PyResult<()> {
+        crate::log::start(py)
     }
 }

@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 
 use crate::call::call;
 use crate::error::{describe, to_exception};
-use crate::event::{Data, Options};
+use crate::event::{Attributes, Data, Options};
 use crate::selection::Time;
 use crate::time::{Delay, Expiry, due_of};
 
@@ -114,7 +114,7 @@ impl Outputs {
         &self,
         topic: &str,
         body: Data<'_>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {
@@ -141,7 +141,7 @@ impl Outputs {
         after: Option<Delay>,
         at: Option<Time>,
         name: Option<Data<'_>>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {

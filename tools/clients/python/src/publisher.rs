@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use crate::async_calls::{AsyncCall, AsyncCalls, Owner};
 use crate::call::{call, release};
 use crate::error::{bad_input, to_exception};
-use crate::event::{Ack, Data, Options};
+use crate::event::{Ack, Attributes, Data, Options};
 use crate::log::pass_on;
 use crate::selection::Time;
 use crate::time::{Delay, Expiry, due_of, timing_of};
@@ -60,7 +60,7 @@ impl Publisher {
         py: Python<'_>,
         topic: &str,
         body: Data<'_>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Ack> {
@@ -70,12 +70,13 @@ impl Publisher {
     }
 
     /// For `publish_async`. `None`: the window is full, and the event was not taken.
+    #[pyo3(signature = (calls, topic, body, attributes, priority, timestamp_ns) -> "_AsyncCall[Ack] | None")]
     fn _start_publish(
         &self,
         calls: &AsyncCalls,
         topic: &str,
         body: Data<'_>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Option<AsyncCall>> {
@@ -92,6 +93,7 @@ impl Publisher {
     }
 
     /// For `publish_async`.
+    #[pyo3(signature = (calls) -> "_AsyncCall[object]")]
     fn _start_wait_for_space(&self, calls: &AsyncCalls) -> PyResult<AsyncCall> {
         let publisher = self.get()?;
         calls.start(Owner::of(self), move || publisher.wait_for_space())
@@ -108,7 +110,7 @@ impl Publisher {
         py: Python<'_>,
         topic: &str,
         body: Data<'_>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<u64> {
@@ -131,7 +133,7 @@ impl Publisher {
         after: Option<Delay>,
         at: Option<Time>,
         name: Option<Data<'_>>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Ack> {
@@ -152,7 +154,7 @@ impl Publisher {
         after: Option<Delay>,
         at: Option<Time>,
         name: Option<Data<'_>>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<u64> {
@@ -241,7 +243,7 @@ impl Publisher {
         slf
     }
 
-    #[pyo3(signature = (kind, error, trace))]
+    #[pyo3(signature = (kind: "type[BaseException] | None", error: "BaseException | None", trace: "TracebackType | None"))]
     fn __exit__(
         &self,
         py: Python<'_>,

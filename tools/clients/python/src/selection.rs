@@ -5,10 +5,12 @@ use std::time::SystemTime;
 use client::{LogEnd, ReadFrom, StartAt};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
+use pyo3::type_hint_identifier;
 use pyo3::types::{PyDateTime, PyString, PyTzInfoAccess};
 
 use crate::ending::convert;
 use crate::error::{bad_input, to_exception};
+use crate::hint::{Hint, alias};
 
 fn wrong_type<T>(expected: &str, found: &Bound<'_, PyAny>) -> PyResult<T> {
     Err(PyTypeError::new_err(format!("{expected}, not {}", found.get_type().name()?)))
@@ -29,6 +31,7 @@ impl Filters {
 
 impl FromPyObject<'_, '_> for Filters {
     type Error = PyErr;
+    const INPUT_TYPE: Hint = alias("_Filter");
 
     fn extract(filter: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         if filter.is_instance_of::<PyString>() {
@@ -47,6 +50,7 @@ pub struct Time(pub SystemTime);
 
 impl FromPyObject<'_, '_> for Time {
     type Error = PyErr;
+    const INPUT_TYPE: Hint = type_hint_identifier!("datetime", "datetime");
 
     fn extract(time: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         let time = time.cast::<PyDateTime>()?;
@@ -101,6 +105,7 @@ impl Until {
 
 impl FromPyObject<'_, '_> for Until {
     type Error = PyErr;
+    const INPUT_TYPE: Hint = alias("_Until");
 
     fn extract(until: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         Self::parse(until, "until must be int or datetime")
@@ -117,6 +122,7 @@ impl Start {
 
 impl FromPyObject<'_, '_> for Start {
     type Error = PyErr;
+    const INPUT_TYPE: Hint = alias("_Start");
 
     fn extract(start: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         if let Ok(text) = start.extract::<&str>() {

@@ -74,6 +74,7 @@ impl Subscriber {
     ///
     /// It has the columns `offset`, `topic`, `body`, `producer`, `sequence`, `priority`, `timestamp`,
     /// `written` and `attributes`. After an error, subscribe again.
+    #[pyo3(signature = () -> "ArrowTable")]
     fn to_arrow<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
         slf.get().0.with(|reader| match reader.has_end {
             true if reader.has_unfinished_table => Err(bad_input(

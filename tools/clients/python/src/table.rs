@@ -13,6 +13,7 @@ use crate::async_calls::{AsyncCall, AsyncCalls, Owner};
 use crate::call::{call, release, to_seconds};
 use crate::error::{bad_input, class};
 use crate::event::Data;
+use crate::hint::Hint;
 use crate::pickle::{Reduced, reduce, split_fields};
 use crate::time::{Delay, Expiry, Lock};
 use crate::watcher::Watcher;
@@ -43,6 +44,7 @@ enum Given<T> {
 
 impl<'a, 'py, T: FromPyObject<'a, 'py>> FromPyObject<'a, 'py> for Given<T> {
     type Error = T::Error;
+    const INPUT_TYPE: Hint = T::INPUT_TYPE;
 
     fn extract(argument: Borrowed<'a, 'py, PyAny>) -> Result<Self, T::Error> {
         argument.extract().map(Self::Yes)
@@ -146,6 +148,7 @@ impl Table {
     }
 
     /// For `get_async`.
+    #[pyo3(signature = (calls, key, offset) -> "_AsyncCall[Row | None]")]
     fn _start_get(
         slf: Py<Self>,
         calls: &AsyncCalls,
@@ -164,7 +167,7 @@ impl Table {
     ///
     /// With `expire`, the cluster deletes the row after these seconds or this `timedelta`, or at this `datetime`. A
     /// later put replaces that time, or removes it.
-    #[pyo3(signature = (key, value, *, if_offset=Given::No, if_absent=false, if_row=Given::No, expire=None))]
+    #[pyo3(signature = (key, value, *, if_offset=Given::No, if_absent=false, if_row: "Row | None"=Given::No, expire=None))]
     #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn put(
         &self,
@@ -181,7 +184,8 @@ impl Table {
     }
 
     /// For `put_async`.
-    #[pyo3(signature = (calls, key, value, *, if_offset=Given::No, if_absent=false, if_row=Given::No, expire=None))]
+    #[pyo3(signature = (calls, key, value, *, if_offset=Given::No, if_absent=false, if_row: "Row | None"=Given::No, expire=None)
+        -> "_AsyncCall[int]")]
     #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn _start_put(
         slf: Py<Self>,
@@ -203,8 +207,8 @@ impl Table {
 
     /// Takes the lock with this key, and waits until it is free. After `wait` seconds, it raises `Conflict`.
     ///
-    /// The lock is a row that expires after `expire` seconds, and that a thread renews. So it ends with its
-    /// program, and survives an outage of about half of that time.
+    /// The lock is a row that expires after `expire` seconds, 10 by default, and that a thread renews. So it ends
+    /// with its program, and survives an outage of about half of that time.
     #[pyo3(signature = (key, *, expire=LOCK_EXPIRY, wait=None), text_signature = "($self, key, *, expire=10.0, wait=None)")]
     fn lock(&self, py: Python<'_>, key: Data<'_>, expire: Delay, wait: Option<Delay>) -> PyResult<Lock> {
         let lock =
@@ -218,7 +222,7 @@ impl Table {
     /// Deletes a row, and returns the offset of that event. It is no error if the key has no row.
     ///
     /// `if_row` and `if_offset` are conditions as for `put`.
-    #[pyo3(signature = (key, *, if_offset=Given::No, if_row=Given::No))]
+    #[pyo3(signature = (key, *, if_offset=Given::No, if_row: "Row | None"=Given::No))]
     fn delete(
         &self,
         py: Python<'_>,
@@ -231,7 +235,7 @@ impl Table {
     }
 
     /// For `delete_async`.
-    #[pyo3(signature = (calls, key, *, if_offset=Given::No, if_row=Given::No))]
+    #[pyo3(signature = (calls, key, *, if_offset=Given::No, if_row: "Row | None"=Given::No) -> "_AsyncCall[int]")]
     fn _start_delete(
         slf: Py<Self>,
         calls: &AsyncCalls,
@@ -260,7 +264,8 @@ impl Table {
 
     /// All rows whose keys begin with `prefix`, ordered by key. They are exactly the table at one offset, and
     /// include everything that was acknowledged before this call.
-    #[pyo3(signature = (prefix=ALL_KEYS), text_signature = "($self, prefix='')")]
+    // In the stub, this method hides the type `list`.
+    #[pyo3(signature = (prefix=ALL_KEYS) -> "builtins.list[Row]", text_signature = "($self, prefix='')")]
     fn list(&self, py: Python<'_>, prefix: Data<'_>) -> PyResult<Vec<Row>> {
         Ok(self.call(py, |table| table.list(&prefix.0))?.into_iter().map(Row::from).collect())
     }

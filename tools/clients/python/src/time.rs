@@ -10,6 +10,7 @@ use pyo3::types::{PyBool, PyBytes, PyDateTime, PyDelta, PyFloat, PyInt, PyTuple,
 use crate::call::{SIGNALS_INTERVAL, Timeout, call, release, to_seconds};
 use crate::error::bad_input;
 use crate::event::Data;
+use crate::hint::{Hint, alias};
 use crate::pickle::{Reduced, reduce, split_fields};
 use crate::selection::Time;
 
@@ -19,6 +20,7 @@ pub struct Delay(pub Duration);
 
 impl FromPyObject<'_, '_> for Delay {
     type Error = PyErr;
+    const INPUT_TYPE: Hint = alias("_Delay");
 
     fn extract(delay: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         let seconds: f64 = if delay.is_instance_of::<PyDelta>() {
@@ -67,6 +69,7 @@ pub struct Expiry(pub DueTime);
 
 impl FromPyObject<'_, '_> for Expiry {
     type Error = PyErr;
+    const INPUT_TYPE: Hint = alias("_Expiry");
 
     fn extract(expiry: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         Ok(Self(match expiry.is_instance_of::<PyDateTime>() {
@@ -203,7 +206,7 @@ impl Lock {
         slf
     }
 
-    #[pyo3(signature = (kind, error, trace))]
+    #[pyo3(signature = (kind: "type[BaseException] | None", error: "BaseException | None", trace: "TracebackType | None"))]
     fn __exit__(
         &self,
         py: Python<'_>,

@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyType};
 
 use crate::error::{bad_input, describe};
-use crate::event::{Data, Options};
+use crate::event::{Attributes, Data, Options};
 use crate::pickle::{Reduced, reduce};
 use crate::selection::Time;
 use crate::table::Row;
@@ -73,7 +73,7 @@ impl Transaction {
 
     /// Adds a condition: the key must still have this result of `Table.get`, or a row with this offset. With
     /// `None`, the key must have no row.
-    #[pyo3(signature = (table, key, version))]
+    #[pyo3(signature = (table, key, version: "Row | SupportsIndex | None"))]
     fn require(&mut self, table: &str, key: Data<'_>, version: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
         let offset = version.map(|version| offset_of(&key.0, version)).transpose()?;
         self.transaction.require(table, key.0, offset);
@@ -86,7 +86,7 @@ impl Transaction {
         &mut self,
         topic: &str,
         body: Data<'_>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {
@@ -107,7 +107,7 @@ impl Transaction {
         after: Option<Delay>,
         at: Option<Time>,
         name: Option<Data<'_>>,
-        attributes: Option<&Bound<'_, PyAny>>,
+        attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {

@@ -41,10 +41,10 @@ from ._tercet import (
     Timer,
     Transaction,
     Watcher,
-    _AsyncCall,  # noqa: F401
-    _AsyncCalls,  # noqa: F401
 )
 
+# The build adds each function with `self: Class, /` to that class in the stub.
+# mypy: disable-error-code="method-assign"
 Consumer.run = _loops.run
 Consumer.run_batch = _loops.run_batch
 Publisher.send_many = _loops.send_many

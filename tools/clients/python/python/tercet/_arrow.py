@@ -1,8 +1,13 @@
 """Events as a table. Only `Subscriber.to_arrow` imports this module, because pyarrow is large."""
 
+from typing import TypeAlias
+
 import pyarrow as pa  # type: ignore[import-untyped]
 
 from . import Subscriber
+
+# The stub imports this name, because it can't ignore that pyarrow has no types.
+ArrowTable: TypeAlias = pa.Table
 
 _TIME = pa.timestamp("ns", "UTC")
 _NUMBERS = {
@@ -18,7 +23,7 @@ _ORDER = ["offset", "topic", "body", "producer", "sequence", "priority", "timest
 _SCHEMA = pa.schema([(name, {**_NUMBERS, **_VALUES, "attributes": _ATTRIBUTES}[name]) for name in _ORDER])
 
 
-def read(subscriber: Subscriber) -> pa.Table:
+def read(subscriber: Subscriber) -> ArrowTable:
     """All events until the end."""
     batches, has_more = [], True
     while has_more:

@@ -8,21 +8,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any, TypeVar
 
-    from . import (
-        Ack,
-        Caller,
-        Cluster,
-        Committed,
-        Publisher,
-        Reply,
-        Row,
-        Table,
-        Transaction,
-        _AsyncCall,
-        _Attributes,
-        _Data,
-    )
+    from . import Ack, Caller, Cluster, Committed, Publisher, Reply, Row, Table, Transaction
     from ._asyncio import LoopCalls
+    from ._tercet import _AsyncCall, _Attributes, _Data
 
     _Result = TypeVar("_Result")
 

@@ -22,10 +22,9 @@ from . import (
     Subscriber,
     SystemFailure,
     Watcher,
-    _AsyncCall,
-    _AsyncCalls,
 )
 from ._loops import check_result, check_run
+from ._tercet import _AsyncCall, _AsyncCalls
 
 _Result = TypeVar("_Result")
 _Client = Subscriber | Consumer | Watcher

@@ -5,7 +5,8 @@ class Error(Exception):
     """A call has failed. The text says what happened, and what to do."""
 
     __module__ = "tercet"
-    is_temporary = False
+    is_temporary: bool = False
+    """Whether no node, leader or progress was found in time. The client remains usable, so repeat the call."""
 
 
 class Unavailable(Error):

@@ -10,7 +10,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from . import Consumer, Event, Outputs, Publisher, _Data
+    from . import Consumer, Event, Outputs, Publisher
+    from ._tercet import _Data
 
 
 def send_many(self: Publisher, /, topic: str, bodies: Iterable[_Data]) -> int:
