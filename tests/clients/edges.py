@@ -234,7 +234,7 @@ class Selections(unittest.TestCase):
 
     def test_deleted_time_is_an_error(self) -> None:
         early = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
-        self.assertFalse(CLUSTER.subscribe("none", start=early, strict=True).is_start_deleted)
+        self.assertFalse(CLUSTER.subscribe("none", start=early).is_start_deleted)
         self.assertRaises(tercet.NotFound, TRIMMED.subscribe, start=early)
         self.assertRaises(tercet.NotFound, TRIMMED.offset_at, early)
         self.assertRaises(tercet.NotFound, TRIMMED.consumer, "c", start=early)

@@ -12,7 +12,7 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::limits::IDS_TOTAL_MAX;
 use crate::base::text::shown;
 use crate::base::units::{age_text, days_text};
-use crate::client::{Error, IdsChange, IdsReply};
+use crate::client::{IdsChange, IdsReply};
 use crate::ops::health::ANSWER_TIMEOUT;
 use crate::terminal::exit::{Failure, Outcome};
 use crate::terminal::interrupt::Interrupt;

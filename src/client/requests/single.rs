@@ -386,6 +386,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::TopicRows { request_id, .. }
         | ServerMessage::ArchiveReply { request_id, .. }
         | ServerMessage::QueryReply { request_id, .. }
+        | ServerMessage::Terms { request_id, .. }
         | ServerMessage::Waiting { request_id, .. }
         | ServerMessage::RequestError { request_id, .. } => Some(*request_id),
         ServerMessage::ConsumerOpened(opened) => Some(opened.request_id),

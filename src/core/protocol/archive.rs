@@ -9,7 +9,7 @@
 
 use super::frame::{wire_choice, wire_struct};
 use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::base::limits::{ATTRIBUTES_BYTES_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, NODES_MAX};
+use crate::base::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, NODES_MAX};
 use crate::entry::{Erasure, LOST_SPANS_MAX, Passing, Span, Stored};
 
 /// Most gaps in one report. Further gaps are merged into the last one.

@@ -13,7 +13,6 @@ use crate::base::status::TextKind;
 use crate::base::text::shown;
 use crate::base::units::{counted, duration_text, size_text};
 use crate::client::NodeStatus;
-use crate::entry::COMPARISONS_SINCE;
 use crate::health::Unhealthy;
 
 const PAGE: &str = "service-does-not-work.md";

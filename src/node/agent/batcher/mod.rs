@@ -90,7 +90,7 @@ use self::status::Status;
 use self::status::stages::FlushClock;
 use self::time_requests::WindowEnd;
 use super::Agent;
-use super::rings::commands::{LogCommand, LogEvent};
+use super::rings::commands::LogEvent;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
 use crate::base::net::Readiness;

@@ -7,16 +7,14 @@
 //! This file has no state of its own. It replies to clients, and queues questions for the tables. Through `publishing`, it appends rows
 //! whose conditions hold. Checking a row with a due time advances `cx.now_ns`.
 
-use super::context::{Refusal, explain_old_version};
+use super::context::Refusal;
 use super::publishing::Query;
 use super::{Batcher, Publishing};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{IdLengths, PublishFrame, ReplyTo, Rows};
 use crate::agent::service::Question;
 use crate::base::ids::Offset;
-use crate::base::limits::{
-    BATCH_EVENTS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, WRITES_MAX,
-};
+use crate::base::limits::{EVENT_BYTES_MAX, ID_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, WRITES_MAX};
 use crate::base::service::ServiceKind::Tables;
 use crate::entry::{ID_ATTRIBUTE, check_key, checked_events, consumer_of, validate_topic};
 use crate::protocol::client::{

@@ -13,7 +13,7 @@ use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::entry::Entry;
 use crate::net::{InBuffer, OutQueue, ReadUntil};
-use crate::protocol::frame::{Checksum, Frame, FrameError, FrameHeader, Protocol, split_frame_with};
+use crate::protocol::frame::{Checksum, Frame, FrameError, FrameHeader, split_frame_with};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadResult {

@@ -15,7 +15,7 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::base::limits::BATCH_EVENTS_MAX;
 use crate::entry::{
-    AttributeFilter, Entry, EntryError, EntryView, EventView, LogHistory, Passing, Retry, TopicFilter,
+    AttributeFilter, Entry, EntryError, EntryView, EventView, LogHistory, Passing, TopicFilter,
 };
 use crate::net::OutQueue;
 use crate::protocol::client::{Entries, EventRun, Events, ServerMessage};

@@ -15,7 +15,7 @@ use super::keys::{Advice, KeyWork, Source};
 use crate::agent::rings::cold_reads::{ColdReadError, ColdReadRequest, Found, Wanted};
 use crate::archive::{Archive, ArchiveError, Archived, RunWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::entry::{self, Entry, EntryView, Passing, Retry, TopicCounts, TopicFilter, TopicRow};
+use crate::entry::{self, Entry, EntryView, Passing, TopicCounts, TopicFilter, TopicRow};
 use crate::log::{Disk, DiskFile, KeyHash, ListError, ListHeader, LogReader, TopicLists};
 use crate::protocol::client::TOPIC_ROWS_BYTES;
 use crate::stream::Cursor;

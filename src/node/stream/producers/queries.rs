@@ -13,7 +13,6 @@ use std::ops::Range;
 
 use super::Producers;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::base::limits::{BATCH_EVENTS_MAX, WRITES_MAX};
 use crate::base::service::ServiceKind;
 use crate::entry::{Binding, Proof, SumMark};
 use crate::stream::ids::IdUsage;

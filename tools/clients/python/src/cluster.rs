@@ -180,27 +180,24 @@ impl Cluster {
     ///
     /// `filter` is a topic, a prefix that ends in "*", or a list of up to 32; the default "" selects everything. `start` is
     /// "earliest" (the default), "latest", an offset, a position (`Subscriber.position`), or a `datetime` with a time zone.
-    /// If retention has deleted events of that time, this raises `NotFound`. `strict` has no effect.
+    /// If retention has deleted events of that time, this raises `NotFound`.
     ///
     /// The iteration ends before `until`, which is an offset or a `datetime`. With `until_end`, it ends after
     /// the events that the log has at the time of this call.
     ///
     /// With `key`, it gets only the events with exactly this key. The node finds them without reading the whole log.
-    #[pyo3(signature = (filter=Filters::all(), *, key=None, start=Start::EARLIEST, strict=false, until=None, until_end=false),
-        text_signature = "($self, filter='', *, key=None, start='earliest', strict=False, until=None, until_end=False)")]
-    #[expect(clippy::too_many_arguments, reason = "most are keywords in Python")]
+    #[pyo3(signature = (filter=Filters::all(), *, key=None, start=Start::EARLIEST, until=None, until_end=false),
+        text_signature = "($self, filter='', *, key=None, start='earliest', until=None, until_end=False)")]
     fn subscribe(
         &self,
         py: Python<'_>,
         filter: Filters,
         key: Option<Data<'_>>,
         start: Start,
-        strict: bool,
         until: Option<Until>,
         until_end: bool,
     ) -> PyResult<Subscriber> {
         let filters = &filter.list();
-        let _ = strict;
         let attributes = &Vec::from_iter(key.as_ref().map(|key| ("key", &*key.0)));
         let read = client::Read { filters, attributes, from: start.0, until: Until::join(until, until_end) };
         let subscriber = call(py, || Ok(self.cluster.open_read(&read)?.into_subscriber()))?;
@@ -210,27 +207,24 @@ impl Cluster {
     /// Opens a consumer: it continues where it stopped, on whatever machine, because the cluster stores its
     /// position.
     ///
-    /// `filter`, `start` and `strict` are those of `subscribe`, but only a new consumer begins at `start`. While
+    /// `filter` and `start` are those of `subscribe`, but only a new consumer begins at `start`. While
     /// another program uses the name, this one stands by and gets no events. `attempts` says how often an event
     /// is tried before it becomes a dead letter; 0 is for ever. By default, it is tried five times, or for 10
     /// minutes while all events fail.
     ///
     /// `state` is the name of a table that only this consumer writes. `Outputs.get` reads it.
-    #[pyo3(signature = (name, filter=Filters::all(), *, start=Start::EARLIEST, strict=false, attempts=None, state=None),
-        text_signature = "($self, name, filter='', *, start='earliest', strict=False, attempts=None, state=None)")]
-    #[expect(clippy::too_many_arguments, reason = "most are keywords in Python")]
+    #[pyo3(signature = (name, filter=Filters::all(), *, start=Start::EARLIEST, attempts=None, state=None),
+        text_signature = "($self, name, filter='', *, start='earliest', attempts=None, state=None)")]
     fn consumer(
         &self,
         py: Python<'_>,
         name: &str,
         filter: Filters,
         start: Start,
-        strict: bool,
         attempts: Option<u32>,
         state: Option<&str>,
     ) -> PyResult<Py<Consumer>> {
         let filters = &filter.list();
-        let _ = strict;
         let read = client::Read::new(filters, start.0);
         let opened = call(py, || match state {
             Some(table) => self.cluster.table(table)?.open_consumer(name, false, &read),
@@ -243,21 +237,18 @@ impl Cluster {
     ///
     /// Events with the same attribute "key" are handled one after the other, in order. Others have no order.
     /// An event can use a row of `state` only if the row's key, up to its first "|", is the event's key.
-    #[pyo3(signature = (name, filter=Filters::all(), *, start=Start::EARLIEST, strict=false, attempts=None, state=None),
-        text_signature = "($self, name, filter='', *, start='earliest', strict=False, attempts=None, state=None)")]
-    #[expect(clippy::too_many_arguments, reason = "most are keywords in Python")]
+    #[pyo3(signature = (name, filter=Filters::all(), *, start=Start::EARLIEST, attempts=None, state=None),
+        text_signature = "($self, name, filter='', *, start='earliest', attempts=None, state=None)")]
     fn shared_consumer(
         &self,
         py: Python<'_>,
         name: &str,
         filter: Filters,
         start: Start,
-        strict: bool,
         attempts: Option<u32>,
         state: Option<&str>,
     ) -> PyResult<Py<Consumer>> {
         let filters = &filter.list();
-        let _ = strict;
         let read = client::Read::new(filters, start.0);
         let opened = call(py, || match state {
             Some(table) => self.cluster.table(table)?.open_consumer(name, true, &read),

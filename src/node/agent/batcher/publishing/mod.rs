@@ -54,8 +54,8 @@ use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::EVENT_BYTES_MAX;
 use crate::entry::{
-    ArchiveRules, BatchAccumulator, BatchLimits, Configuration, Entry, EntryKind, EventView, LogHistory,
-    ProducerRef, SealContext, next_checked,
+    ArchiveRules, BatchAccumulator, BatchLimits, Configuration, Entry, EventView, LogHistory, ProducerRef,
+    SealContext, next_checked,
 };
 use crate::protocol::client::{AckKind, AckRun, ChangeOutcome, PublishErrorCode, ServerMessage};
 use crate::stream::{Admit, HashedId, Opened, Producers};

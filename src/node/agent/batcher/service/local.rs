@@ -25,7 +25,7 @@ use crate::base::checksum::fold64;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::service::{ServiceCondition, ServiceKind};
-use crate::entry::{ClockTimes, Entry, Proof, StatePart};
+use crate::entry::{ClockTimes, Entry, StatePart};
 use crate::protocol::client::PublishErrorCode;
 use crate::protocol::peer::{Report, ServiceReport, Vote};
 use crate::stream::Producers;

@@ -9,7 +9,7 @@ use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::service::Outvote;
 use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::base::service::{Agreement, ServiceCondition, ServiceKind};
+use crate::base::service::{Agreement, ServiceCondition};
 use crate::entry::{Comparison, Entry, Proof};
 use crate::protocol::peer::{Report, ServiceReport, Vote, VoteReport};
 

@@ -12,8 +12,8 @@ use tercet::agent::service::{AppliedOutputs, Input, Machine, load_state};
 use tercet::base::checksum::hash64;
 use tercet::base::ids::{LogIndex, Offset, Sequence};
 use tercet::entry::{
-    BLANK_LETTER_ATTRIBUTE, Entry, EntryKind, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE, LogStart, Proof,
-    StatePart, checked_events,
+    BLANK_LETTER_ATTRIBUTE, Entry, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE, LogStart, Proof, StatePart,
+    checked_events,
 };
 
 #[derive(Default)]
