@@ -10,8 +10,6 @@ pub mod model;
 pub mod monitor;
 pub mod operations;
 pub mod powercut;
-pub mod ratios;
-pub mod reconnect;
 pub mod services;
 pub mod sim;
 pub mod yardstick;

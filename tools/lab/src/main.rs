@@ -5,9 +5,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use tercet_lab::harness::error::LabResult;
 use tercet_lab::harness::faulty_disk::FaultyDisk;
-use tercet_lab::{
-    bugs, chaos, failover, model, monitor, operations, powercut, ratios, reconnect, services, sim, yardstick,
-};
+use tercet_lab::{bugs, chaos, failover, model, monitor, operations, powercut, services, sim, yardstick};
 
 /// Tests Tercet by simulation, by model checking, and with faults in real clusters.
 ///
@@ -28,14 +26,12 @@ enum Tool {
     ChaosConsumer(chaos::consumers::ConsumerArgs),
     /// Measure how long clients wait when the leader fails
     Failover(failover::Args),
-    Reconnect(reconnect::Args),
     /// Cut the power of real nodes under load and check that no acknowledged event is lost (needs root)
     Powercut(powercut::Args),
     /// Check the consensus core exhaustively within bounds
     Model(model::command::Args),
     Monitor(monitor::Args),
     Operations(operations::Args),
-    Ratios(ratios::Args),
     Bugs(bugs::Args),
     Yardstick(yardstick::Args),
 }
@@ -46,12 +42,10 @@ fn run(tool: &Tool) -> LabResult<ExitCode> {
         Tool::Chaos(args) => chaos::run(args),
         Tool::ChaosConsumer(args) => chaos::consumers::run(args),
         Tool::Failover(args) => failover::run(args),
-        Tool::Reconnect(args) => reconnect::run(args),
         Tool::Powercut(args) => powercut::run(args),
         Tool::Model(args) => Ok(model::command::run(args)),
         Tool::Monitor(args) => monitor::run(args),
         Tool::Operations(args) => operations::run(args),
-        Tool::Ratios(args) => ratios::run(args),
         Tool::Bugs(args) => bugs::run(args),
         Tool::Yardstick(args) => yardstick::run(args),
     }

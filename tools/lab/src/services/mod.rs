@@ -1,17 +1,14 @@
 //! Services for real nodes. `tercet-lab tercet+NAME ...` is the command `tercet`, whose node runs that service.
 
 pub mod ledger;
-pub mod probe;
 
 use tercet::cli::ExtendNode;
 
 use self::ledger::{Defect, LEDGER, Ledger};
-use self::probe::{PROBE, Probe};
 
 pub const WITH_LEDGER: &str = "tercet+ledger";
 pub const WITH_UNSTABLE_LEDGER: &str = "tercet+unstable-ledger";
 pub const WITH_SLOW_LEDGER: &str = "tercet+slow-ledger";
-pub const WITH_PROBE: &str = "tercet+probe";
 
 /// What the program with this name adds to a node.
 #[must_use]
@@ -29,7 +26,6 @@ pub fn find_program(name: &str) -> Option<ExtendNode> {
         }
         WITH_UNSTABLE_LEDGER => |node| node.service(LEDGER, || Ledger::with_defect(Defect::HasUnstableBytes)),
         WITH_SLOW_LEDGER => |node| node.service(LEDGER, || Ledger::with_defect(Defect::IsSlow)),
-        WITH_PROBE => |node| node.service(PROBE, Probe::default),
         _ => return None,
     })
 }
