@@ -118,7 +118,7 @@ pub fn check(
     Ok(checked)
 }
 
-fn find_two_leaders(leaders: &Leaders) -> Vec<String> {
+pub fn find_two_leaders(leaders: &Leaders) -> Vec<String> {
     let broken = leaders.iter().filter(|(_, nodes)| nodes.len() > 1);
     broken.map(|(term, nodes)| format!("term {term} has more than one leader: {nodes:?}")).collect()
 }
@@ -166,7 +166,7 @@ fn read_node(
 }
 
 /// Checks that both are equal, and reports the first difference.
-fn compare(name: &str, seen: &[Seen], log: &[Seen], violations: &mut Vec<String>) {
+pub fn compare(name: &str, seen: &[Seen], log: &[Seen], violations: &mut Vec<String>) {
     let both = seen.iter().zip(log);
     if let Some((own, logged)) = both.into_iter().find(|(own, logged)| own != logged) {
         violations.push(format!("{name} has {own:?} where the log has {logged:?}"));
@@ -201,51 +201,4 @@ pub fn write_history(dir: &Path, record: &Record, checked: &Checked) -> LabResul
     }
     fs::write(dir.join("leaders.txt"), text)?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Leaders, Seen, compare, find_two_leaders, writer_name, writer_number};
-
-    fn seen(offset: u64, writer: u16, sequence: u64) -> Seen {
-        Seen { offset, writer, sequence }
-    }
-
-    #[test]
-    fn differences_from_the_log_are_violations() {
-        let log = [seen(1, 0, 1), seen(2, 1, 1), seen(3, 0, 2)];
-        let count_violations = |received: &[Seen]| {
-            let mut violations = Vec::new();
-            compare("reader", received, &log, &mut violations);
-            violations.len()
-        };
-        assert_eq!(count_violations(&log), 0);
-        assert_eq!(
-            count_violations(&[log[0], seen(2, 0, 2), log[2]]),
-            1,
-            "another event at the second offset"
-        );
-        assert_eq!(count_violations(&log[..2]), 1, "the last event is missing");
-        assert_eq!(count_violations(&[log[0], log[1], log[2], seen(4, 0, 3)]), 1, "an additional event");
-        assert_eq!(count_violations(&[log[0], log[2]]), 1, "a gap");
-    }
-
-    #[test]
-    fn two_leaders_in_a_term_are_a_violation() {
-        let leaders = |rows: &[(u64, u16)]| {
-            let mut leaders = Leaders::new();
-            for (term, node) in rows {
-                leaders.entry(*term).or_default().insert(*node);
-            }
-            leaders
-        };
-        assert!(find_two_leaders(&leaders(&[(1, 2), (2, 2), (3, 1), (3, 1)])).is_empty());
-        assert_eq!(find_two_leaders(&leaders(&[(1, 2), (2, 1), (2, 3)])).len(), 1);
-    }
-
-    #[test]
-    fn producer_name_identifies_the_writer() {
-        assert_eq!(writer_number(&writer_name(7)), 7);
-        assert_eq!(writer_number("somebody"), crate::chaos::readers::UNKNOWN_WRITER);
-    }
 }

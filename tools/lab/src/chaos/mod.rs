@@ -4,15 +4,15 @@
 //! A seed determines the faults, their targets and their lengths. Their timing relative to the nodes' work differs
 //! from run to run.
 
-mod checker;
+pub mod checker;
 pub mod consumers;
 mod faults;
 mod ledger;
 mod orders;
 mod phases;
-mod readers;
+pub mod readers;
 mod tables;
-mod watcher;
+pub mod watcher;
 mod workers;
 
 use std::fmt::Write as _;

@@ -133,7 +133,7 @@ impl Work {
 }
 
 /// Stands for a producer that is no writer of this run.
-pub(super) const UNKNOWN_WRITER: u16 = u16::MAX;
+pub const UNKNOWN_WRITER: u16 = u16::MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seen {

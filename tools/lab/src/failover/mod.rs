@@ -7,7 +7,7 @@
 //! The kind `stall` is the opposite test: it delays the flushes of a random node, which must not cause an election.
 
 mod campaign;
-mod report;
+pub mod report;
 
 use std::ops::RangeInclusive;
 use std::process::ExitCode;

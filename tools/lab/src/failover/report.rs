@@ -62,7 +62,7 @@ fn ms(ns: u64) -> f64 {
 }
 
 /// The quantile of sorted values, by nearest rank.
-fn quantile(values: &[u64], quantile: f64) -> u64 {
+pub fn quantile(values: &[u64], quantile: f64) -> u64 {
     let rank = (values.len() as f64 * quantile).ceil() as usize;
     values.get(rank.clamp(1, values.len().max(1)) - 1).copied().unwrap_or(0)
 }
@@ -98,7 +98,7 @@ fn quantiles_line(name: &str, values: &[u64]) -> String {
 
 /// Rows of a histogram: upper bound in milliseconds (`None` for the last row) and count. Empty rows at both ends are
 /// left out.
-fn histogram(values: &[u64]) -> Vec<(Option<u64>, usize)> {
+pub fn histogram(values: &[u64]) -> Vec<(Option<u64>, usize)> {
     let row_of = |value: u64| BOUNDS_MS.iter().position(|bound| value <= bound * 1_000_000);
     let mut rows: Vec<(Option<u64>, usize)> = BOUNDS_MS.iter().map(|bound| (Some(*bound), 0)).collect();
     rows.push((None, 0));
@@ -286,30 +286,5 @@ impl Report {
             self.verify_exit_codes
         );
         text
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{histogram, quantile};
-
-    #[test]
-    fn quantiles_are_measured_values() {
-        let values: Vec<u64> = (1..=100).collect();
-        assert_eq!(quantile(&values, 0.0), 1);
-        assert_eq!(quantile(&values, 0.5), 50);
-        assert_eq!(quantile(&values, 0.99), 99);
-        assert_eq!(quantile(&values, 1.0), 100);
-        assert_eq!((quantile(&[7], 0.99), quantile(&[], 0.5)), (7, 0));
-    }
-
-    #[test]
-    fn histogram_counts_each_value_once() {
-        let ms = 1_000_000;
-        assert_eq!(histogram(&[]), []);
-        assert_eq!(histogram(&[12 * ms, 15 * ms, 15 * ms + 1]), [(Some(15), 2), (Some(20), 1)]);
-        let rows = histogram(&[ms, 11_000 * ms]);
-        assert_eq!((rows[0], rows[rows.len() - 1]), ((Some(5), 1), (None, 1)));
-        assert_eq!(rows.iter().map(|(_, count)| count).sum::<usize>(), 2);
     }
 }

@@ -50,6 +50,11 @@ struct Faults {
 }
 
 impl FaultyDisk {
+    #[must_use]
+    pub fn with_control(dir: &Path) -> Self {
+        Self { control: Some(dir.into()) }
+    }
+
     /// Uses the control directory from the environment, if there is one.
     #[must_use]
     pub fn from_environment() -> Self {
@@ -271,39 +276,4 @@ fn revert(undo: &Path, file: &Path) -> io::Result<()> {
         file.write_all_at(old, position)?;
     }
     file.sync_all()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-    use std::io::{IoSlice, Write};
-
-    use tercet::log::{Disk, DiskFile};
-
-    use super::{FaultyDisk, OpenOptions, forget_unsynced, revert_unsynced};
-
-    #[test]
-    fn only_power_cut_reverts_unsynced_writes() {
-        let control = tempfile::tempdir().unwrap();
-        let data = tempfile::tempdir().unwrap();
-        let disk = FaultyDisk { control: Some(control.path().into()) };
-        let path = data.path().join("group-0/seg");
-        disk.create_dir_all(path.parent().unwrap()).unwrap();
-        let file = disk.create(&path, 8).unwrap();
-        let write = |bytes: &[u8], position| file.write_at(&[IoSlice::new(bytes)], position).unwrap();
-        write(b"aaaaaaaa", 0);
-        file.sync_data().unwrap();
-        write(b"bbbb", 0);
-        write(b"cccc", 2);
-        // A torn record: its write never started.
-        let undo = &file.faults.as_ref().unwrap().undo;
-        OpenOptions::new().append(true).open(undo).unwrap().write_all(&[7; 11]).unwrap();
-        forget_unsynced(control.path()).unwrap();
-        assert_eq!(fs::read(&path).unwrap(), b"bbccccaa", "the page cache outlives a process");
-        write(b"dd", 0);
-        write(b"ee", 1);
-        revert_unsynced(control.path(), data.path()).unwrap();
-        assert_eq!(fs::read(&path).unwrap(), b"bbccccaa");
-        assert_eq!(fs::read_dir(control.path()).unwrap().count(), 0, "the records are used up");
-    }
 }

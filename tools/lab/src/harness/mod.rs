@@ -30,5 +30,3 @@ pub mod network;
 pub mod power;
 pub mod probe;
 pub mod proxy;
-#[cfg(test)]
-mod tests;

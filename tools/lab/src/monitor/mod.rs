@@ -2,7 +2,7 @@
 //! `tercet status` names each of them and its playbook. With `--alerts`, a real Prometheus must fire the alert too.
 
 mod faults;
-mod prometheus;
+pub mod prometheus;
 
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};

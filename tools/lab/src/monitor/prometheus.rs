@@ -15,7 +15,7 @@ use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
 
 const DASHBOARD: &str = include_str!("../../../monitoring/grafana-dashboard.json");
-const RULES: &str = include_str!("../../../monitoring/tercet-alerts.yaml");
+pub const RULES: &str = include_str!("../../../monitoring/tercet-alerts.yaml");
 /// Rates need some samples, which come once a second.
 const SECONDS_MIN: u64 = 5;
 
@@ -123,7 +123,7 @@ impl Prometheus {
 }
 
 /// The rules with seconds instead of minutes.
-fn shorten(rules: &str) -> String {
+pub fn shorten(rules: &str) -> String {
     let mut out = String::new();
     // Of a consumer.
     let rules = rules.replace("> 900", "> 15");
@@ -145,17 +145,4 @@ fn shorten(rules: &str) -> String {
         out.push_str(&format!("{start}{}s{end}\n", seconds.max(SECONDS_MIN)));
     }
     out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{RULES, shorten};
-
-    #[test]
-    fn durations_are_shortened() {
-        let text = "expr: rate(x[1h]) > 0\n        for: 30s\n        for: 15m\n  targets: [\"a\"]\n";
-        let expected = "expr: rate(x[60s]) > 0\n        for: 5s\n        for: 15s\n  targets: [\"a\"]\n";
-        assert_eq!(shorten(text), expected);
-        assert!(!shorten(RULES).contains("m]"));
-    }
 }

@@ -1,4 +1,5 @@
-//! Tests without other processes: the simulator, single agents, the log, the Raft core, and the pages about the protocols.
+//! Tests without other processes: the simulator, single agents, the log, the Raft core, the pages about the protocols,
+//! and the parts of the lab itself.
 
 #![allow(clippy::unwrap_used)]
 
@@ -6,6 +7,7 @@ mod agents;
 mod docs;
 mod file_formats_docs;
 mod golden;
+mod harness;
 mod log;
 mod message_samples;
 mod model;
@@ -13,3 +15,5 @@ mod network_protocol_docs;
 mod pitfalls_sim;
 mod protocol_docs;
 mod sim;
+mod sim_clock;
+mod tools;

@@ -1,13 +1,16 @@
-//! Tests of the harness itself.
+//! The parts of the harness that need no node: the proxy, the history of a load, and the faulty disk.
 
-use std::io::{ErrorKind, Read, Write};
+use std::fs::{self, OpenOptions};
+use std::io::{ErrorKind, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::harness::load::{AckRun, History};
-use crate::harness::proxy::{Direction, LinkId, Proxy, Traffic};
 use tercet::base::pace::Pace;
 use tercet::host::ports::free_addresses;
+use tercet::log::{Disk, DiskFile};
+use tercet_lab::harness::faulty_disk::{FaultyDisk, forget_unsynced, revert_unsynced};
+use tercet_lab::harness::load::{AckRun, History};
+use tercet_lab::harness::proxy::{Direction, LinkId, Proxy, Traffic};
 
 /// Timeout of steps that normally take much less time.
 const LIMIT: Duration = Duration::from_secs(20);
@@ -196,4 +199,29 @@ fn missing_and_repeated_acknowledgements_are_counted() {
     assert_eq!(with(&[run(1, 2, 7, 0), run(4, 1, 9, 0)]).1, 1, "no acknowledgement of the third event");
     assert_eq!(with(&[run(1, 4, 7, 0), run(2, 1, 8, 0)]).1, 1, "two acknowledgements of the second event");
     assert_eq!(with(&[run(1, 5, 7, 0)]).1, 1, "an acknowledgement of an event that was never sent");
+}
+
+#[test]
+fn only_power_cut_reverts_unsynced_writes() {
+    let control = tempfile::tempdir().unwrap();
+    let data = tempfile::tempdir().unwrap();
+    let disk = FaultyDisk::with_control(control.path());
+    let path = data.path().join("group-0/seg");
+    disk.create_dir_all(path.parent().unwrap()).unwrap();
+    let file = disk.create(&path, 8).unwrap();
+    let write = |bytes: &[u8], position| file.write_at(&[IoSlice::new(bytes)], position).unwrap();
+    write(b"aaaaaaaa", 0);
+    file.sync_data().unwrap();
+    write(b"bbbb", 0);
+    write(b"cccc", 2);
+    // A torn record: its write never started.
+    let undo = fs::read_dir(control.path()).unwrap().next().unwrap().unwrap().path();
+    OpenOptions::new().append(true).open(undo).unwrap().write_all(&[7; 11]).unwrap();
+    forget_unsynced(control.path()).unwrap();
+    assert_eq!(fs::read(&path).unwrap(), b"bbccccaa", "the page cache outlives a process");
+    write(b"dd", 0);
+    write(b"ee", 1);
+    revert_unsynced(control.path(), data.path()).unwrap();
+    assert_eq!(fs::read(&path).unwrap(), b"bbccccaa");
+    assert_eq!(fs::read_dir(control.path()).unwrap().count(), 0, "the records are used up");
 }
