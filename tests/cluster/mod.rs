@@ -1,6 +1,7 @@
 //! Clusters of real node processes, on free ports and in temporary directories.
 //!
-//! Every wait ends as soon as its condition holds. The limit is long, so that a busy machine fails no test.
+//! Every wait ends as soon as its condition holds. The limit is long, so that a busy machine fails no test. The waits
+//! ask the nodes through the client library, because a process for each look would cost more than the nodes do.
 
 #![allow(dead_code)] // Each test program uses its own part.
 
@@ -22,6 +23,9 @@ use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::NodeId;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 use tercet::host::node_process::{NodeProcess, node_command};
+use tercet::ops::health::report::node_to_json;
+use tercet::ops::health::{ANSWER_TIMEOUT, Row};
+use tercet::{Cluster, Event, NodeRole, NodeStatus};
 
 #[allow(unused_imports)]
 pub use self::http::{http_get, http_request};
@@ -301,6 +305,11 @@ impl TestNode {
         [settings.own().client.to_string(), settings.own().peer.to_string()]
     }
 
+    fn format(&self) {
+        let settings = Settings::from_file(&self.config).expect("valid settings");
+        tercet::lifecycle::format(&settings).expect("a new data directory");
+    }
+
     /// Starts the node and waits until it is ready.
     pub fn start(&mut self) {
         self.launch();
@@ -490,14 +499,12 @@ impl TestCluster {
         for node in &cluster.nodes {
             fs::create_dir(&node.data_dir).expect("a writable directory");
             prepare(&node.data_dir);
-            run(&["format", "--config", node.config()]).expect_code(0);
+            node.format();
         }
         if shared_memory_mode().is_some() {
             cluster.add_certificates();
         }
-        for node in &mut cluster.nodes {
-            node.start();
-        }
+        cluster.start_nodes();
         cluster.leader();
         cluster
     }
@@ -516,6 +523,11 @@ impl TestCluster {
             .map(|own| TestNode::new(dir.path(), &settings(dir.path(), own.id, &addresses, &change)))
             .collect();
         Self { nodes, dir }
+    }
+
+    fn start_nodes(&mut self) {
+        self.nodes.iter_mut().for_each(TestNode::launch);
+        self.nodes.iter_mut().for_each(TestNode::wait_ready);
     }
 
     /// Does nothing if the test has chosen other certificates, or none.
@@ -563,7 +575,7 @@ impl TestCluster {
     /// Formats and starts a node without `--join`, which belongs to a cluster of its own. Returns its position.
     pub fn add_stray(&mut self, knows_first: bool) -> usize {
         let (mut node, _) = self.new_node(knows_first, &|_| ());
-        run(&["format", "--config", node.config()]).expect_code(0);
+        node.format();
         node.start();
         self.nodes.push(node);
         self.nodes.len() - 1
@@ -606,9 +618,7 @@ impl TestCluster {
             let arguments = [command, &["--config", node.config()]].concat();
             replaced = Some(run(&arguments).expect_code(0));
         }
-        for node in &mut self.nodes {
-            node.start();
-        }
+        self.start_nodes();
         self.leader();
         replaced.expect("a node")
     }
@@ -625,18 +635,31 @@ impl TestCluster {
         self.nodes[position].client.to_string()
     }
 
+    /// A client of these nodes, with the certificate of this test's commands.
+    fn client_at(&self, servers: &[SocketAddr]) -> Cluster {
+        let client = Cluster::at(servers).expect("addresses").with_timeout(ANSWER_TIMEOUT);
+        match CERTIFICATE.with_borrow(Clone::clone).or_else(|| added_certificate(&self.servers())) {
+            Some(file) => client.with_tls_cert(file).expect("a certificate"),
+            None => client,
+        }
+    }
+
+    fn addresses_of(&self, is_chosen: impl Fn(&TestNode) -> bool) -> Vec<SocketAddr> {
+        self.nodes.iter().filter(|node| is_chosen(node)).map(|node| node.client).collect()
+    }
+
+    fn ask(&self, servers: &[SocketAddr]) -> Vec<Row> {
+        self.client_at(servers).status_by_name().expect("a socket")
+    }
+
     /// Rows of `status --json`, in order of node ids. A node that is down has a row with an error.
     pub fn status(&self) -> Vec<Value> {
-        let status = run(&["status", "--servers", &self.servers(), "--json"]);
-        status.json()["nodes"].as_array().expect("a list").clone()
+        self.ask(&self.addresses_of(|_| true)).iter().map(node_to_json).collect()
     }
 
     /// The id that clients see.
     pub fn id(&self) -> String {
-        let mut client = tercet::Cluster::new(&self.servers()).expect("addresses").with_timeout(LIMIT);
-        if let Some(file) = added_certificate(&self.servers()) {
-            client = client.with_tls_cert(file).expect("a certificate");
-        }
+        let client = self.client_at(&self.addresses_of(|_| true)).with_timeout(LIMIT);
         let subscriber = client.subscribe(tercet::StartAt::Latest, "").expect("a node");
         subscriber.position().cluster_id.to_string()
     }
@@ -648,9 +671,11 @@ impl TestCluster {
             settings.log.retention_slack_bytes = Some(0);
         });
         cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(35));
+        let client = cluster.client_at(&[cluster.nodes[0].client]).with_timeout(LIMIT);
+        let mut publisher = client.publisher("ticks").expect("a leader");
         wait_for("retention", || {
             // The leader looks only when there is something to do.
-            cluster.publish("tick\n");
+            publisher.publish(Event::new("t", "tick")).expect("a leader");
             (cluster.status()[0]["first_offset"].as_u64() > Some(1)).then_some(())
         });
         cluster
@@ -659,14 +684,11 @@ impl TestCluster {
     /// Waits until retention has deleted the event at `offset` on all running nodes. A new leader first needs the settings of
     /// the others.
     pub fn wait_deleted(&self, offset: u64) {
+        let running = self.addresses_of(|node| node.process.pid().is_some() && !node.process.is_frozen());
+        // A log without events has no first one.
+        let is_deleted = |status: &NodeStatus| status.first_offset.is_none_or(|first| first > offset);
         wait_for("retention", || {
-            // A busy node can miss the timeout of `status`, so an error doesn't prove that it is stopped.
-            let rows = self.status().into_iter().zip(&self.nodes);
-            let mut running = rows.filter(|(_, node)| !node.process.is_frozen()).map(|(row, _)| row);
-            // A log without events has no first one.
-            let is_deleted =
-                |row: Value| row["first_offset"].as_u64() > Some(offset) || row["first_offset"] == 0;
-            running.all(is_deleted).then_some(())
+            self.ask(&running).iter().all(|(_, answer)| answer.as_ref().is_ok_and(is_deleted)).then_some(())
         });
     }
 
@@ -681,14 +703,19 @@ impl TestCluster {
 
     /// Waits until all running nodes know the same leader, and returns its position in `nodes`.
     pub fn leader(&self) -> usize {
-        wait_for("a leader that all running nodes know", || {
-            let running = self.status().into_iter().filter(|row| row["error"].is_null());
-            let rows: Vec<Value> = running.collect();
-            let leader = rows.first()?["leader_id"].as_u64()?;
-            let known = rows.iter().all(|row| row["leader_id"].as_u64() == Some(leader));
-            let leads = rows.iter().any(|row| row["node_id"] == leader && row["role"] == "leader");
-            (known && leads).then(|| self.nodes.iter().position(|node| u64::from(node.id) == leader))?
-        })
+        // A frozen node would delay each look. A node without a process can have one that the test has started itself.
+        let servers = self.addresses_of(|node| node.process.pid().is_none() || !node.process.is_frozen());
+        let position = wait_for("a leader that all running nodes know", || {
+            let answers = self.ask(&servers).into_iter().filter_map(|(_, answer)| answer.ok());
+            let rows: Vec<NodeStatus> = answers.collect();
+            let leader = rows.first()?.leader_id?;
+            let known = rows.iter().all(|row| row.leader_id == Some(leader));
+            let leads = rows.iter().any(|row| row.node_id == leader && row.role == NodeRole::Leader);
+            (known && leads).then(|| self.nodes.iter().position(|node| node.id == leader))?
+        });
+        // A new leader answers only when it has committed its first entry. Some tests want a leader that can't commit.
+        let _ = self.client_at(&servers).last_offset();
+        position
     }
 
     /// Waits until all nodes have committed the same log, and returns their statuses.
@@ -759,9 +786,7 @@ impl TestCluster {
         for node in &mut self.nodes {
             node.kill();
         }
-        for node in &mut self.nodes {
-            node.start();
-        }
+        self.start_nodes();
     }
 }
 
