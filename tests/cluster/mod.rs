@@ -1,7 +1,6 @@
 //! Clusters of real node processes, on free ports and in temporary directories.
 //!
-//! Every wait ends as soon as its condition holds. The limit is long, so that a busy machine fails no test. The waits
-//! ask the nodes through the client library, because a process for each look would cost more than the nodes do.
+//! The waits ask the nodes through the client library, because a process for each look would cost more than the nodes do.
 
 #![allow(dead_code)] // Each test program uses its own part.
 
@@ -22,15 +21,15 @@ use serde_json::Value;
 use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::NodeId;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
-use tercet::host::node_process::{NodeProcess, node_command};
 use tercet::ops::health::report::node_to_json;
 use tercet::ops::health::{ANSWER_TIMEOUT, Row};
-use tercet::{Cluster, Event, NodeRole, NodeStatus};
+use tercet::{Cluster, Event, NodeStatus};
+pub use tercet_test_nodes::{LIMIT, TestNode, wait_for};
+use tercet_test_nodes::{agreed_leader, are_in_sync, command_of};
 
 #[allow(unused_imports)]
 pub use self::http::{http_get, http_request};
 
-pub const LIMIT: Duration = Duration::from_secs(60);
 /// A busy machine pauses nodes for longer than the default timeouts, and most tests expect no election. A leader that is
 /// killed is still replaced at once. The lab's scenarios test the defaults.
 pub const MISSED_HEARTBEATS: u32 = 16;
@@ -56,11 +55,14 @@ pub fn use_certificate(file: Option<PathBuf>) {
 
 /// The command under test, to which the caller adds arguments.
 pub fn tercet() -> Command {
-    command_of(TERCET)
+    handle_signals();
+    let mut command = command_of(TERCET);
+    command.envs(CERTIFICATE.with_borrow(Clone::clone).map(|file| ("TERCET_TLS_CERT", file)));
+    command
 }
 
-fn command_of(program: &[&str]) -> Command {
-    // A script's background jobs ignore SIGINT, and `nohup` ignores SIGHUP. With handlers here, the command has the defaults.
+/// A script's background jobs ignore SIGINT, and `nohup` ignores SIGHUP. With handlers here, child processes have the defaults.
+fn handle_signals() {
     static HANDLER: Once = Once::new();
     HANDLER.call_once(|| {
         for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGHUP] {
@@ -68,13 +70,6 @@ fn command_of(program: &[&str]) -> Command {
                 .expect("a handler");
         }
     });
-    let mut command = Command::new(program[0]);
-    command.args(&program[1..]).env_remove("TERCET_SERVERS").env_remove("TERCET_CONFIG");
-    match CERTIFICATE.with_borrow(Clone::clone) {
-        Some(file) => command.env("TERCET_TLS_CERT", file),
-        None => command.env_remove("TERCET_TLS_CERT"),
-    };
-    command
 }
 
 #[derive(Debug)]
@@ -246,176 +241,10 @@ fn wait_code(child: &mut Child, limit: Duration) -> Option<Option<i32>> {
     None
 }
 
-#[track_caller]
-pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + LIMIT;
-    loop {
-        if let Some(found) = found() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "not within {LIMIT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
-pub struct TestNode {
-    pub id: u16,
-    pub client: SocketAddr,
-    /// For health checks and metrics, if the settings have such an address.
-    pub http: Option<SocketAddr>,
-    pub data_dir: PathBuf,
-    pub config: PathBuf,
-    /// Hard limit of open files from the next start on. The soft limit is then 64.
-    pub open_files_max: Option<u32>,
-    /// The same for the size of its files, in the blocks of `ulimit -f`.
-    pub file_size_max: Option<u32>,
-    /// The program and its arguments from the next start on, such as a `tercet` with a service.
-    pub program: &'static [&'static str],
-    process: NodeProcess,
-    /// Lines on stderr since the last start.
-    stderr: Arc<Mutex<Vec<String>>>,
-}
-
-impl TestNode {
-    /// Writes the settings file.
-    pub fn new(dir: &Path, settings: &Settings) -> Self {
-        let config = dir.join(format!("node-{}.toml", settings.node_id));
-        fs::write(&config, settings.render()).expect("a writable directory");
-        Self {
-            id: settings.node_id.0,
-            client: settings.own().client.to_listen(),
-            http: settings.http.listen,
-            data_dir: settings.data_dir.clone(),
-            config,
-            open_files_max: None,
-            file_size_max: None,
-            program: TERCET,
-            process: NodeProcess::default(),
-            stderr: Arc::default(),
-        }
-    }
-
-    pub fn config(&self) -> &str {
-        self.config.to_str().expect("UTF-8")
-    }
-
-    /// For clients and for peers.
-    pub fn addresses(&self) -> [String; 2] {
-        let settings = Settings::from_file(&self.config).expect("valid settings");
-        [settings.own().client.to_string(), settings.own().peer.to_string()]
-    }
-
-    fn format(&self) {
-        let settings = Settings::from_file(&self.config).expect("valid settings");
-        tercet::lifecycle::format(&settings).expect("a new data directory");
-    }
-
-    /// Starts the node and waits until it is ready.
-    pub fn start(&mut self) {
-        self.launch();
-        self.wait_ready();
-    }
-
-    pub fn launch(&mut self) {
-        self.launch_with(&[]);
-    }
-
-    pub fn launch_with(&mut self, arguments: &[&str]) {
-        let open_files =
-            self.open_files_max.map(|limit| format!("ulimit -S -n 64 && ulimit -H -n {limit} && "));
-        let file_size = self.file_size_max.map(|limit| format!("ulimit -f {limit} && "));
-        let limits: String = open_files.into_iter().chain(file_size).collect();
-        let command = if limits.is_empty() {
-            command_of(self.program)
-        } else {
-            let mut shell = Command::new("sh");
-            shell.args(["-c", &format!("{limits}exec \"$@\""), "sh"]).args(self.program);
-            shell
-        };
-        self.spawn(command, arguments);
-    }
-
-    /// Starts it with a wall clock that is wrong by this much, such as `+400d`. Needs the library of `faketime`.
-    pub fn start_with_wrong_clock(&mut self, error: &str) {
-        // The program `faketime` would stay the node's parent. It also fails if a killed process with its pid has left a semaphore.
-        let mut command = command_of(self.program);
-        command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
-        command.env("FAKETIME", error).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-        self.spawn(command, &[]);
-        self.wait_ready();
-        // The library deletes these files only at a normal exit. The node has opened them, so they can be deleted here.
-        for prefix in ["faketime_shm", "sem.faketime_sem"] {
-            let _ = fs::remove_file(format!("/dev/shm/{prefix}_{}", self.pid()));
-        }
-    }
-
-    fn spawn(&mut self, command: Command, arguments: &[&str]) {
-        self.stderr = Arc::default();
-        let lines = Arc::clone(&self.stderr);
-        let on_line = move |line: &str| lines.lock().expect("no panic").push(line.to_owned());
-        let command = node_command(command, &self.config, arguments);
-        self.process = NodeProcess::start(command, None, on_line).expect("the binary starts");
-    }
-
-    /// Waits until the log contains `text`, and returns all of it. A line can arrive later than the answer to its request.
-    pub fn wait_log(&self, text: &str) -> String {
-        let what = format!("node {} logs '{text}'", self.id);
-        wait_for(&what, || Some(self.stderr()).filter(|log| log.contains(text)))
-    }
-
-    pub fn stderr(&self) -> String {
-        self.stderr.lock().expect("no panic").join("\n")
-    }
-
-    pub fn wait_ready(&mut self) {
-        if let Err(end) = self.process.wait_ready(Instant::now() + LIMIT) {
-            panic!("node {} is not ready ({end:?}): {}", self.id, self.stderr());
-        }
-        // Tests read the lines of the start, which can arrive after the notification.
-        self.wait_log("node is ready");
-    }
-
-    /// Waits until the node ends by itself, and returns its exit code.
-    pub fn wait_end(&mut self) -> Option<i32> {
-        let end = self.process.wait_exit(Instant::now() + LIMIT);
-        end.unwrap_or_else(|| panic!("node {} did not end within {LIMIT:?}: {}", self.id, self.stderr()))
-            .code()
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.process.pid().expect("a running node")
-    }
-
-    /// Sends SIGKILL and waits for the end.
-    pub fn kill(&mut self) {
-        self.process.kill();
-    }
-
-    /// Sends a signal. After SIGSTOP, waits until every thread is stopped.
-    pub fn signal(&self, signal: rustix::process::Signal) {
-        signal_pid(self.pid(), signal);
-        if signal == rustix::process::Signal::STOP {
-            wait_for("every thread is stopped", || self.process.is_frozen().then_some(()));
-        }
-    }
-
-    pub fn stop(&mut self) -> Option<i32> {
-        self.signal(rustix::process::Signal::TERM);
-        self.wait_end()
-    }
-}
-
-/// A rare failure needs the logs of its own run.
-impl Drop for TestNode {
-    fn drop(&mut self) {
-        if let (true, Ok(lines)) = (std::thread::panicking(), self.stderr.lock()) {
-            eprintln!(
-                "last lines of node {}:\n{}",
-                self.id,
-                lines[lines.len().saturating_sub(20)..].join("\n")
-            );
-        }
-    }
+/// Writes the settings file of a node into `dir`.
+pub fn create_node(dir: &Path, settings: &Settings) -> TestNode {
+    handle_signals();
+    TestNode::create(dir, settings, TERCET, LIMIT).expect("a writable directory")
 }
 
 pub struct TestCluster {
@@ -424,13 +253,17 @@ pub struct TestCluster {
     dir: tempfile::TempDir,
 }
 
-fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    tercet::host::ports::free_addresses(count).expect("free ports")
+fn free_address() -> SocketAddr {
+    tercet::host::ports::free_addresses(1).expect("a free port")[0]
+}
+
+fn choose_addresses(id: u16) -> NodeAddresses {
+    NodeAddresses { id: NodeId(id), client: free_address().into(), peer: free_address().into() }
 }
 
 /// A loopback address that refuses connections.
 pub fn unused_address() -> String {
-    free_addresses(1)[0].to_string()
+    free_address().to_string()
 }
 
 /// `.ci/deep` runs some tests again with `TEST_THREADING_MODE=dedicated`.
@@ -457,12 +290,12 @@ pub fn added_certificate(servers: &str) -> Option<PathBuf> {
     ADDED_CERTIFICATES.lock().expect("no panic").get(addresses).cloned()
 }
 
-fn settings(
+fn configure_node(
     dir: &Path,
     id: NodeId,
     addresses: &[NodeAddresses],
     change: &impl Fn(&mut Settings),
-) -> Settings {
+) -> TestNode {
     let data_dir = dir.join(format!("node-{id}"));
     let mut settings = Settings::with_defaults("test", id, data_dir, addresses);
     settings.threads.mode = threading_mode();
@@ -474,7 +307,7 @@ fn settings(
         settings.security.tls_cert = (mode == "tls").then(|| dir.join(format!("added/node-{id}.pem")));
     }
     change(&mut settings);
-    settings
+    create_node(dir, &settings)
 }
 
 impl TestCluster {
@@ -499,7 +332,7 @@ impl TestCluster {
         for node in &cluster.nodes {
             fs::create_dir(&node.data_dir).expect("a writable directory");
             prepare(&node.data_dir);
-            node.format();
+            node.format().expect("a new data directory");
         }
         if shared_memory_mode().is_some() {
             cluster.add_certificates();
@@ -511,17 +344,9 @@ impl TestCluster {
 
     /// Writes only the settings of the nodes. Their data directories are `node-1`, `node-2` and so on, in `dir`.
     pub fn in_dir(dir: tempfile::TempDir, nodes: u16, change: impl Fn(&mut Settings)) -> Self {
-        let addresses: Vec<NodeAddresses> = free_addresses(2 * usize::from(nodes))
-            .as_chunks::<2>()
-            .0
-            .iter()
-            .zip(1..)
-            .map(|(pair, id)| NodeAddresses { id: NodeId(id), client: pair[0].into(), peer: pair[1].into() })
-            .collect();
-        let nodes = addresses
-            .iter()
-            .map(|own| TestNode::new(dir.path(), &settings(dir.path(), own.id, &addresses, &change)))
-            .collect();
+        let addresses = Vec::from_iter((1..=nodes).map(choose_addresses));
+        let create = |own: &NodeAddresses| configure_node(dir.path(), own.id, &addresses, &change);
+        let nodes = addresses.iter().map(create).collect();
         Self { nodes, dir }
     }
 
@@ -533,10 +358,8 @@ impl TestCluster {
     /// Does nothing if the test has chosen other certificates, or none.
     fn add_certificates(&self) {
         let file = self.path("added/node-1.pem");
-        let config = self.nodes[0].config();
-        if Settings::from_file(config).expect("valid settings").security.tls_cert.as_ref() == Some(&file) {
-            run(&["certs", "--config", config, "--output", &self.path("added").to_string_lossy()])
-                .expect_code(0);
+        if self.nodes[0].settings().expect("valid settings").security.tls_cert.as_ref() == Some(&file) {
+            self.nodes[0].create_certificates(&self.path("added")).expect("certificates");
             ADDED_CERTIFICATES.lock().expect("no panic").insert(self.servers(), file.clone());
             use_certificate(Some(file));
         }
@@ -558,16 +381,12 @@ impl TestCluster {
     }
 
     fn join(&mut self, change: &impl Fn(&mut Settings), options: &[&str]) -> usize {
-        let (mut node, own) = self.new_node(true, change);
-        run(&["format", "--join", "--config", node.config()]).expect_code(0);
-        node.start();
-        let client = own.client.to_string();
-        let peer = own.peer.to_string();
-        let servers = self.servers();
-        let id = own.id.to_string();
-        let add =
-            ["member", "add", "--servers", &servers, "--node", &id, "--client", &client, "--peer", &peer];
-        run(&[&add, options].concat()).expect_code(0);
+        let (mut node, _) = self.new_node(true, change);
+        let certificate = CERTIFICATE.with_borrow(Clone::clone);
+        let mut flags = options.to_vec();
+        flags.extend(certificate.iter().flat_map(|file| ["--tls-cert", file.to_str().expect("UTF-8")]));
+        node.join(&self.servers(), &flags).expect("a new member");
+        node.wait_ready();
         self.nodes.push(node);
         self.nodes.len() - 1
     }
@@ -575,21 +394,18 @@ impl TestCluster {
     /// Formats and starts a node without `--join`, which belongs to a cluster of its own. Returns its position.
     pub fn add_stray(&mut self, knows_first: bool) -> usize {
         let (mut node, _) = self.new_node(knows_first, &|_| ());
-        node.format();
+        node.format().expect("a new data directory");
         node.start();
         self.nodes.push(node);
         self.nodes.len() - 1
     }
 
     pub fn new_node(&self, knows_first: bool, change: &impl Fn(&mut Settings)) -> (TestNode, NodeAddresses) {
-        let id = self.nodes.iter().map(|node| node.id).max().expect("a node") + 1;
-        let pair = free_addresses(2);
-        let own = NodeAddresses { id: NodeId(id), client: pair[0].into(), peer: pair[1].into() };
-        let first = Settings::from_file(&self.nodes[0].config).expect("valid settings").own().clone();
+        let own = choose_addresses(self.nodes.iter().map(|node| node.id).max().expect("a node") + 1);
+        let first = self.nodes[0].settings().expect("valid settings").own().clone();
         let listed: Vec<NodeAddresses> =
             knows_first.then_some(first).into_iter().chain([own.clone()]).collect();
-        let settings = settings(self.dir.path(), own.id, &listed, change);
-        (TestNode::new(self.dir.path(), &settings), own)
+        (configure_node(self.dir.path(), own.id, &listed, change), own)
     }
 
     /// Replaces all data directories by restored ones. Returns the output for the last node.
@@ -684,7 +500,7 @@ impl TestCluster {
     /// Waits until retention has deleted the event at `offset` on all running nodes. A new leader first needs the settings of
     /// the others.
     pub fn wait_deleted(&self, offset: u64) {
-        let running = self.addresses_of(|node| node.process.pid().is_some() && !node.process.is_frozen());
+        let running = self.addresses_of(|node| node.is_running() && !node.process.is_frozen());
         // A log without events has no first one.
         let is_deleted = |status: &NodeStatus| status.first_offset.is_none_or(|first| first > offset);
         wait_for("retention", || {
@@ -704,14 +520,11 @@ impl TestCluster {
     /// Waits until all running nodes know the same leader, and returns its position in `nodes`.
     pub fn leader(&self) -> usize {
         // A frozen node would delay each look. A node without a process can have one that the test has started itself.
-        let servers = self.addresses_of(|node| node.process.pid().is_none() || !node.process.is_frozen());
+        let servers = self.addresses_of(|node| !node.is_running() || !node.process.is_frozen());
         let position = wait_for("a leader that all running nodes know", || {
             let answers = self.ask(&servers).into_iter().filter_map(|(_, answer)| answer.ok());
-            let rows: Vec<NodeStatus> = answers.collect();
-            let leader = rows.first()?.leader_id?;
-            let known = rows.iter().all(|row| row.leader_id == Some(leader));
-            let leads = rows.iter().any(|row| row.node_id == leader && row.role == NodeRole::Leader);
-            (known && leads).then(|| self.nodes.iter().position(|node| node.id == leader))?
+            let (leader, _) = agreed_leader(&Vec::from_iter(answers))?;
+            self.nodes.iter().position(|node| node.id == leader)
         });
         // A new leader answers only when it has committed its first entry. Some tests want a leader that can't commit.
         let _ = self.client_at(&servers).last_offset();
@@ -721,15 +534,10 @@ impl TestCluster {
     /// Waits until all nodes have committed the same log, and returns their statuses.
     pub fn wait_in_sync(&self) -> Vec<Value> {
         wait_for("the same committed log on all nodes", || {
-            let rows = self.status();
-            let last = &rows[0]["last_index"];
-            let same = |row: &Value| {
-                row["error"].is_null()
-                    && row["last_index"] == *last
-                    && row["commit_index"] == *last
-                    && row["log_checksum_index"] == *last
-            };
-            rows.iter().all(same).then(|| rows.clone())
+            let rows = self.ask(&self.addresses_of(|_| true));
+            let answers: Option<Vec<NodeStatus>> =
+                rows.iter().map(|(_, row)| row.as_ref().ok().cloned()).collect();
+            are_in_sync(&answers?).then(|| rows.iter().map(node_to_json).collect())
         })
     }
 
@@ -777,15 +585,13 @@ impl TestCluster {
     pub fn stop_and_verify(&mut self) {
         for node in &mut self.nodes {
             assert_eq!(node.stop(), Some(0), "node {}", node.id);
-            let data_dir = node.data_dir.to_str().expect("UTF-8");
-            run(&["log", "verify", "--data-dir", data_dir]).expect_code(0);
+            let (code, said) = node.verify().expect("the binary starts");
+            assert_eq!(code, Some(0), "node {}: {said}", node.id);
         }
     }
 
     pub fn kill_and_restart(&mut self) {
-        for node in &mut self.nodes {
-            node.kill();
-        }
+        self.nodes.iter_mut().for_each(TestNode::kill);
         self.start_nodes();
     }
 }

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tercet::base::clock::NS_PER_S;
 use tercet::client::ArchiveState;
-use tercet::config::Settings;
 use tercet::{Cluster, Due, Error, Publisher, StartAt, Subscriber, Transaction};
 
 use super::choices::{
@@ -449,10 +448,8 @@ impl History {
     fn stop_retention(&mut self) {
         let node = &mut self.cluster.nodes[0];
         node.kill();
-        let mut settings = Settings::from_file(&node.config).expect("valid settings");
         // Without any retention, erasures would be refused.
-        settings.log.retention_age_ns = Some(86_400 * NS_PER_S);
-        fs::write(&node.config, settings.render()).expect("a writable directory");
+        node.configure(|settings| settings.log.retention_age_ns = Some(86_400 * NS_PER_S));
         self.start_node();
         let log_start = self.wait_until_segments_are_deleted().log_start.0;
         self.model.trim(log_start);

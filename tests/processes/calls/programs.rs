@@ -11,7 +11,7 @@ use std::time::Duration;
 use tercet::log::RealDisk;
 use tercet::{Cluster, Error, Event, Outputs, Service, Settings, StoredEvent, WriteState};
 
-use crate::cluster::{LIMIT, TestCluster, run, wait_for};
+use crate::cluster::{LIMIT, TestCluster, wait_for};
 
 /// The arguments of the program, with spaces between them.
 const ARGUMENTS: &str = "TERCET_TEST_PROGRAM";
@@ -74,7 +74,7 @@ pub fn start_desk(nodes: u16, change: impl Fn(&mut Settings)) -> TestCluster {
     });
     let mut cluster = TestCluster::in_dir(tempfile::tempdir().unwrap(), nodes, change);
     for node in &mut cluster.nodes {
-        run(&["format", "--config", node.config()]).expect_code(0);
+        node.format().unwrap();
         node.program = &*NODE;
         node.start();
     }

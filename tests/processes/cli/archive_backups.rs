@@ -50,9 +50,7 @@ pub fn wait_archived(client: &Cluster) {
 pub fn restart_with(cluster: &mut TestCluster, change: impl Fn(&mut Settings)) {
     let node = &mut cluster.nodes[0];
     node.kill();
-    let mut settings = Settings::from_file(Path::new(node.config())).expect("valid settings");
-    change(&mut settings);
-    fs::write(node.config(), settings.render()).expect("a writable file");
+    node.configure(change);
     node.start();
 }
 

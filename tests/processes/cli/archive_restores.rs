@@ -1,9 +1,7 @@
 //! Restores beside the rules and erasures of the archive.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use tercet::config::Settings;
 use tercet::entry::{FOREVER_NS, KEEP_RULES_MAX};
 use tercet::protocol::archive::ArchiveChange;
 
@@ -43,9 +41,7 @@ fn restore_shows_and_undoes_later_rules() {
     tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
     tercet(&cluster, "topic erase fills --key dan --yes").expect_code(0);
     let backup = back_up(&cluster);
-    let mut settings = Settings::from_file(Path::new(cluster.nodes[0].config())).unwrap();
-    keep_briefly(&mut settings);
-    fs::write(cluster.nodes[0].config(), settings.render()).unwrap();
+    cluster.nodes[0].configure(keep_briefly);
 
     let newest = restore(&mut cluster, &backup, &["--until", "4"]).expect_code(0);
     assert_says(
@@ -145,9 +141,7 @@ fn earlier_rule_promises_no_deleted_event() {
     wait_archived(&client(&cluster));
     // The log must still have the point at the end.
     cluster.nodes[0].stop();
-    let mut settings = Settings::from_file(Path::new(cluster.nodes[0].config())).unwrap();
-    settings.log.retention_age_ns = None;
-    fs::write(cluster.nodes[0].config(), settings.render()).unwrap();
+    cluster.nodes[0].configure(|settings| settings.log.retention_age_ns = None);
     cluster.nodes[0].start();
     let point = publish(&client(&cluster), "orders", &["cyd"]).to_string();
     tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);

@@ -9,7 +9,8 @@ use tercet::config::Settings;
 
 use super::security::Files;
 use crate::cluster::{
-    TestCluster, TestNode, run, run_with, spawn, spawn_program, unused_address, use_certificate, wait_for,
+    TestCluster, TestNode, create_node, run, run_with, spawn, spawn_program, unused_address, use_certificate,
+    wait_for,
 };
 
 #[derive(Clone, Copy)]
@@ -39,7 +40,7 @@ fn make_copies(cluster: &TestCluster, kind: Kind, round: usize) -> Vec<TestNode>
             settings.nodes[moved].client = addresses[moved][0].parse().expect("an address");
             settings.nodes[moved].peer = addresses[moved][1].parse().expect("an address");
         }
-        TestNode::new(&dir, &settings)
+        create_node(&dir, &settings)
     };
     (0..3).filter(|place| matches!(kind, Kind::Staging) || *place == round % 3).map(copy).collect()
 }

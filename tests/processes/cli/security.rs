@@ -373,9 +373,7 @@ fn running_cluster_gets_certificates_and_loses_them() {
     let change = |cluster: &mut TestCluster, change: &dyn Fn(&mut Settings)| {
         for position in 0..cluster.nodes.len() {
             let node = &mut cluster.nodes[position];
-            let mut settings = Settings::from_file(&node.config).unwrap();
-            change(&mut settings);
-            fs::write(&node.config, settings.render()).unwrap();
+            node.configure(change);
             assert_eq!(node.stop(), Some(0));
             node.start();
             cluster.wait_in_sync();

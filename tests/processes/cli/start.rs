@@ -123,7 +123,7 @@ fn file_size_limit_is_named() {
     let mut cluster = TestCluster::start(1);
     assert_eq!(cluster.nodes[0].stop(), Some(0));
     // Less than a segment, whether the shell counts blocks of 512 or 1,024 bytes.
-    cluster.nodes[0].file_size_max = Some(8_000);
+    cluster.nodes[0].set_limits("ulimit -f 8000");
     cluster.nodes[0].start();
     let status = wait_for("the limit in the status", || {
         let status = run(&["status", "--servers", &cluster.servers()]).text();

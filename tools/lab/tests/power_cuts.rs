@@ -196,7 +196,7 @@ fn publish(cluster: &Cluster, producer: &str, events: u64) {
 
 fn reboot(cluster: &mut Cluster, id: u16) {
     cluster.kill(id).unwrap();
-    cluster.node(id).pretend_reboot().unwrap();
+    cluster.pretend_reboot(id).unwrap();
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn rebooted_node_recovers_from_its_leader() {
         "without a reboot, the page cache survives"
     );
     assert_eq!(cluster.terminate(third).unwrap(), Some(0));
-    cluster.node(third).pretend_reboot().unwrap();
+    cluster.pretend_reboot(third).unwrap();
     cluster.restart(third).unwrap();
     assert_eq!(cluster.node(third).count_in_log("its machine stopped without a clean shutdown"), 0);
     publish(&cluster, "after", 100);

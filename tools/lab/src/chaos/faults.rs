@@ -178,7 +178,7 @@ impl Injector {
                 }
             }
             Fault::FlushStall(node, stall) => {
-                cluster.node(node).delay_syncs(stall)?;
+                cluster.delay_syncs(node, stall)?;
             }
             Fault::PowerCut(node) => power_cut(cluster, node)?,
             Fault::PowerCutAll => {
@@ -207,7 +207,7 @@ impl Injector {
         cluster.check_alive()?;
         cluster.network()?.heal()?;
         for node in cluster.ids() {
-            cluster.node(node).delay_syncs(Duration::ZERO)?;
+            cluster.delay_syncs(node, Duration::ZERO)?;
             if cluster.node(node).is_running() {
                 cluster.node(node).resume();
             } else {
@@ -221,7 +221,7 @@ impl Injector {
 /// Kills the process and reverts its unsynced writes.
 fn power_cut(cluster: &mut Cluster, node: u16) -> LabResult<()> {
     cluster.kill(node)?;
-    cluster.node(node).revert_unsynced()
+    cluster.revert_unsynced(node)
 }
 
 fn pause(length: Duration, loads: &[Load], interrupt: &Interrupt) -> LabResult<()> {

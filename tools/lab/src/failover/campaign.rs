@@ -236,7 +236,7 @@ impl<'a> Campaign<'a> {
                 let code = cluster.terminate(node)?;
                 self.report.unclean_stops += u64::from(code != Some(0));
             }
-            Kind::Stall => cluster.node(node).delay_syncs(STALL)?,
+            Kind::Stall => cluster.delay_syncs(node, STALL)?,
         }
         Ok(())
     }
@@ -247,7 +247,7 @@ impl<'a> Campaign<'a> {
             Kind::Freeze => cluster.node(node).resume(),
             Kind::Cut => cluster.network()?.heal()?,
             Kind::Pause => {}
-            Kind::Stall => cluster.node(node).delay_syncs(Duration::ZERO)?,
+            Kind::Stall => cluster.delay_syncs(node, Duration::ZERO)?,
         }
         Ok(())
     }

@@ -4,22 +4,21 @@ use std::ffi::OsString;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
+use tercet::NodeStatus;
 use tercet::base::address::Address;
 use tercet::base::ids::NodeId;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 use tercet::entry::Durability;
-use tercet::host::node_process::{NodeProcess, append_to, node_command};
 use tercet::host::ports::free_addresses;
 use tercet::log::hard_state::HardStateFile;
 use tercet::log::layout::HARD_STATE_NAME;
 use tercet::log::{LogError, RealDisk};
 use tercet::settings::{IdleStrategy, ThreadSettings};
-use tercet::{NodeError, NodeRole, NodeStatus};
+use tercet_test_nodes::{agreed_leader, are_in_sync};
 
 use super::error::{LabError, LabResult};
 use super::faulty_disk::{self, FLUSH_STALL, WRITE_STALL};
@@ -110,29 +109,7 @@ impl Plan {
     }
 }
 
-pub struct Node {
-    pub id: u16,
-    /// The address where the node listens for clients, without a proxy.
-    pub direct: SocketAddr,
-    /// The address where the node listens for other nodes, without a proxy.
-    pub peer: SocketAddr,
-    /// The address for clients: the node's proxy, if there is one.
-    pub client: SocketAddr,
-    /// The address for health checks and metrics, if the plan has one.
-    pub http: Option<SocketAddr>,
-    pub data_dir: PathBuf,
-    pub log: PathBuf,
-    /// Its settings file.
-    pub config: PathBuf,
-    /// The program `tercet` with its first arguments.
-    pub program: Vec<OsString>,
-    has_faulty_disk: bool,
-    needs_plaintext: bool,
-    bug: Option<&'static str>,
-    /// A command that starts the node's process, for example in a namespace.
-    prefix: Vec<OsString>,
-    process: NodeProcess,
-}
+pub type Node = tercet_test_nodes::Node<Vec<OsString>>;
 
 /// A running cluster. Dropping it kills all nodes.
 pub struct Cluster {
@@ -160,42 +137,35 @@ impl Cluster {
         let addresses = free_addresses(2 * usize::from(plan.nodes))?;
         let direct: Vec<(u16, SocketAddr, SocketAddr)> =
             addresses.as_chunks::<2>().0.iter().zip(1..).map(|(pair, id)| (id, pair[0], pair[1])).collect();
-        Self::start_at(plan, &direct, |_| Vec::new(), interrupt)
+        Self::start_at(plan, &direct, None, interrupt)
     }
 
     /// Like [`start`](Self::start), with each node in its own network namespace. There must be enough of them.
-    ///
-    /// # Errors
-    /// As [`start`](Self::start).
     pub fn start_on(plan: &Plan, hosts: &Namespaces, interrupt: &Interrupt) -> LabResult<Self> {
-        let direct = hosts.addresses();
-        Self::start_at(plan, &direct[..usize::from(plan.nodes)], |id| hosts.prefix(id), interrupt)
+        Self::start_at(plan, &hosts.addresses()[..usize::from(plan.nodes)], Some(hosts), interrupt)
     }
 
     fn start_at(
         plan: &Plan,
         direct: &[(u16, SocketAddr, SocketAddr)],
-        prefix: impl Fn(u16) -> Vec<OsString>,
+        hosts: Option<&Namespaces>,
         interrupt: &Interrupt,
     ) -> LabResult<Self> {
         let dir = tempfile::Builder::new().prefix("tercet-lab-").tempdir_in(&plan.parent_dir)?;
         let network = if plan.proxied { Some(Network::start(direct)?) } else { None };
         let mut nodes = Vec::new();
         let mut disks = Vec::new();
-        for own in direct {
+        for (id, _, _) in direct {
             if let Some(bytes) = plan.lossy_disk_bytes {
-                disks.push(LossyDisk::create(&data_dir(dir.path(), own.0), bytes)?);
+                disks.push(LossyDisk::create(&data_dir(dir.path(), *id), bytes)?);
             }
-            let seen = addresses_for(own.0, direct, network.as_ref(), plan);
-            let (node, settings) = prepare(plan, dir.path(), &seen, *own, network.as_ref())?;
-            tercet::lifecycle::format(&settings).map_err(NodeError::from)?;
-            nodes.push(Node { prefix: prefix(own.0), ..node });
+            let node = create_node(plan, dir.path(), *id, direct, network.as_ref(), hosts)?;
+            node.format()?;
+            nodes.push(node);
         }
         let certificate = plan.has_tls.then(|| certificate(dir.path(), 1));
-        if let Some(first) = nodes.first().filter(|_| plan.has_tls) {
-            let config = first.config.to_string_lossy();
-            let output = dir.path().to_string_lossy();
-            first.run(&["certs", "--config", &config, "--output", &output])?;
+        if plan.has_tls {
+            nodes[0].create_certificates(dir.path())?;
         }
         let spin = if plan.has_shared_memory { Duration::from_micros(5) } else { Duration::ZERO };
         let mut cluster =
@@ -211,9 +181,9 @@ impl Cluster {
     /// A node is not ready within [`TIMEOUT`].
     pub fn launch_all(&mut self) -> LabResult<()> {
         for node in &mut self.nodes {
-            node.spawn()?;
+            launch(node, &[])?;
         }
-        self.nodes.iter_mut().try_for_each(|node| node.wait_ready(&self.interrupt))
+        self.nodes.iter_mut().try_for_each(|node| node.try_wait_ready(|| self.interrupt.check()))
     }
 
     /// Adds a node to a running cluster. It is a voter when this returns.
@@ -223,17 +193,9 @@ impl Cluster {
     pub fn add_node(&mut self, plan: &Plan, hosts: &Namespaces, id: u16) -> LabResult<()> {
         let mut direct = hosts.addresses();
         direct.retain(|(node, _, _)| *node == id || self.ids().contains(node));
-        let missing = || LabError::Failed(format!("there is no namespace for node {id}"));
-        let own = *direct.iter().find(|(node, _, _)| *node == id).ok_or_else(missing)?;
-        let seen = addresses_for(id, &direct, None, plan);
-        let (mut node, settings) = prepare(plan, self.dir.path(), &seen, own, None)?;
-        node.run(&["format", "--join", "--config", &node.config.to_string_lossy()])?;
-        node.prefix = hosts.prefix(id);
-        node.spawn()?;
-        node.wait_ready(&self.interrupt)?;
+        let mut node = create_node(plan, self.dir.path(), id, &direct, None, Some(hosts))?;
+        node.join(&self.list_servers(), &[])?;
         self.nodes.push(node);
-        let own = settings.own();
-        self.client()?.add_member(id, &own.client.to_string(), &own.peer.to_string(), |_| ())?;
         Ok(())
     }
 
@@ -249,9 +211,6 @@ impl Cluster {
     }
 
     /// A client of this cluster.
-    ///
-    /// # Errors
-    /// As [`client_at`](Self::client_at).
     pub fn client(&self) -> LabResult<tercet::Cluster> {
         self.client_at(&self.servers())
     }
@@ -271,6 +230,12 @@ impl Cluster {
     #[must_use]
     pub fn servers(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.client).collect()
+    }
+
+    /// The value of `--servers`.
+    #[must_use]
+    pub fn list_servers(&self) -> String {
+        Vec::from_iter(self.servers().iter().map(ToString::to_string)).join(",")
     }
 
     /// # Panics
@@ -310,7 +275,7 @@ impl Cluster {
             // Existing connections end with the process.
             network.refuse_node(id, false)?;
         }
-        self.node_mut(id).process.kill();
+        self.node_mut(id).kill();
         Ok(())
     }
 
@@ -319,7 +284,9 @@ impl Cluster {
     /// # Errors
     /// The node did not stop within [`TIMEOUT`] and was killed.
     pub fn terminate(&mut self, id: u16) -> LabResult<Option<i32>> {
-        let code = self.node_mut(id).terminate()?;
+        let node = self.node_mut(id);
+        node.process.signal(Signal::TERM);
+        let code = if node.is_running() { node.try_wait_end()? } else { None };
         if let Some(network) = &self.network {
             network.refuse_node(id, true)?;
         }
@@ -335,17 +302,14 @@ impl Cluster {
     }
 
     /// Like [`restart`](Self::restart), with more flags for `tercet node`.
-    ///
-    /// # Errors
-    /// As [`restart`](Self::restart).
     pub fn restart_with(&mut self, id: u16, flags: &[&str]) -> LabResult<()> {
         let interrupt = self.interrupt.clone();
-        self.node_mut(id).spawn_with(flags)?;
+        launch(self.node_mut(id), flags)?;
         // A node that repairs its log needs its peers before it is ready.
         if let Some(network) = &self.network {
             network.listen_node(id)?;
         }
-        self.node_mut(id).wait_ready(&interrupt)
+        self.node_mut(id).try_wait_ready(|| interrupt.check())
     }
 
     /// Cuts the power of these nodes at the same moment and ends their processes. Unsynced writes are lost.
@@ -369,6 +333,31 @@ impl Cluster {
             self.disks[at].restore()?;
         }
         Ok(())
+    }
+
+    /// Delays each sync of a node's disk from now on. The plan must have faulty disks.
+    pub fn delay_syncs(&self, id: u16, delay: Duration) -> LabResult<()> {
+        Ok(fs::write(faults_dir(self.node(id)).join(FLUSH_STALL), delay.as_millis().to_string())?)
+    }
+
+    /// The same for each write.
+    pub fn delay_writes(&self, id: u16, delay: Duration) -> LabResult<()> {
+        Ok(fs::write(faults_dir(self.node(id)).join(WRITE_STALL), delay.as_millis().to_string())?)
+    }
+
+    /// Reverts a node's unsynced writes. Its process must have ended.
+    pub fn revert_unsynced(&self, id: u16) -> LabResult<()> {
+        let node = self.node(id);
+        Ok(faulty_disk::revert_unsynced(&faults_dir(node), &node.data_dir)?)
+    }
+
+    /// Changes the boot id in the hard state of a stopped node, so that its next start looks like one after a reboot.
+    pub fn pretend_reboot(&self, id: u16) -> LabResult<()> {
+        let path = self.node(id).data_dir.join(HARD_STATE_NAME);
+        let failed = |error: LogError| LabError::Failed(format!("node {id}: {error}"));
+        let (mut file, mut stored) = HardStateFile::open(&RealDisk, &path, true).map_err(failed)?;
+        stored.boot_id_hash = !stored.boot_id_hash;
+        file.write(&stored).and_then(|()| file.sync_copy()).map_err(|error| failed(error.into()))
     }
 
     /// Whether each node has its own file system.
@@ -438,7 +427,7 @@ impl Cluster {
     pub fn leader_among(&self, ids: &[u16], limit: Duration) -> LabResult<(u16, u64)> {
         self.until("all nodes agree on one leader", limit, |cluster| {
             let rows = cluster.statuses(ids)?;
-            Ok(agreed_leader(&rows, ids.len()))
+            Ok(agreed_leader(&rows).filter(|_| rows.len() == ids.len()))
         })
     }
 
@@ -451,7 +440,7 @@ impl Cluster {
         let mut newest = None;
         self.until("all nodes have caught up", limit, |cluster| {
             let rows = cluster.statuses(&cluster.ids())?;
-            let leader = agreed_leader(&rows, cluster.nodes.len());
+            let leader = agreed_leader(&rows).filter(|_| rows.len() == cluster.nodes.len());
             let linked = rows.iter().all(|row| row.peers.iter().all(|peer| peer.is_connected));
             let lowest = rows.iter().map(|row| row.commit_index).min();
             let reached = newest.is_some_and(|newest| lowest >= Some(newest));
@@ -467,13 +456,7 @@ impl Cluster {
     pub fn settled(&self, limit: Duration) -> LabResult<Vec<NodeStatus>> {
         self.until("all nodes have the same commit index", limit, |cluster| {
             let rows = cluster.statuses(&cluster.ids())?;
-            let all = rows.len() == cluster.nodes.len();
-            let same = |row: &NodeStatus| {
-                row.last_index == rows[0].last_index
-                    && row.commit_index == row.last_index
-                    && row.log_checksum_index == row.last_index
-            };
-            Ok((all && rows.iter().all(same)).then_some(rows))
+            Ok((rows.len() == cluster.nodes.len() && are_in_sync(&rows)).then_some(rows))
         })
     }
 
@@ -483,7 +466,7 @@ impl Cluster {
     /// [`LabError::Violation`] with the node and its last message.
     pub fn check_alive(&mut self) -> LabResult<()> {
         for node in &mut self.nodes {
-            if let Some(panic) = panic_message(&node.log) {
+            if let Some(panic) = panic_message(&node.read_log()) {
                 return Err(LabError::Violation(format!("node {}: {panic}", node.id)));
             }
             if let Some(status) = node.process.take_exit_status() {
@@ -506,19 +489,9 @@ impl Cluster {
     }
 }
 
-/// The leader, if `nodes` nodes have replied, all name the same leader and term, and the leader confirms it.
-fn agreed_leader(rows: &[NodeStatus], nodes: usize) -> Option<(u16, u64)> {
-    let first = rows.first().filter(|_| rows.len() == nodes)?;
-    let leader = first.leader_id?;
-    let agree = rows.iter().all(|row| row.leader_id == Some(leader) && row.term == first.term);
-    let leads = rows.iter().any(|row| row.node_id == leader && row.role == NodeRole::Leader);
-    (agree && leads).then_some((leader, first.term))
-}
-
 /// The last panic in a node's log, with its location.
-fn panic_message(log: &Path) -> Option<String> {
-    let text = fs::read_to_string(log).ok()?;
-    let lines: Vec<&str> = text.lines().collect();
+fn panic_message(log: &str) -> Option<String> {
+    let lines: Vec<&str> = log.lines().collect();
     let at = lines.iter().rposition(|line| line.contains("panicked at"))?;
     Some(format!("{} {}", lines[at], lines.get(at + 1).unwrap_or(&"")))
 }
@@ -547,8 +520,7 @@ fn client_proxy(plan: &Plan, network: Option<&Network>, id: u16) -> Option<Socke
 }
 
 /// The same ports at the node's host name.
-#[must_use]
-pub fn with_host_name(node: &NodeAddresses) -> NodeAddresses {
+fn with_host_name(node: &NodeAddresses) -> NodeAddresses {
     let at = |address: &Address| Address::Name { host: host_name(node.id.0), port: address.port() };
     NodeAddresses { id: node.id, client: at(&node.client), peer: at(&node.peer) }
 }
@@ -562,16 +534,17 @@ fn certificate(dir: &Path, id: u16) -> PathBuf {
     dir.join(format!("node-{id}.pem"))
 }
 
-fn prepare(
+fn create_node(
     plan: &Plan,
     dir: &Path,
-    seen: &[NodeAddresses],
-    own: (u16, SocketAddr, SocketAddr),
+    id: u16,
+    all: &[(u16, SocketAddr, SocketAddr)],
     network: Option<&Network>,
-) -> LabResult<(Node, Settings)> {
-    let (id, direct, peer) = own;
-    let data_dir = data_dir(dir, id);
-    let mut settings = Settings::with_defaults("lab", NodeId(id), data_dir.clone(), seen);
+    hosts: Option<&Namespaces>,
+) -> LabResult<Node> {
+    let &(_, direct, peer) = all.iter().find(|own| own.0 == id).expect("the node has addresses");
+    let seen = addresses_for(id, all, network, plan);
+    let mut settings = Settings::with_defaults("lab", NodeId(id), data_dir(dir, id), &seen);
     settings.log.durability = plan.durability;
     settings.log.retention_bytes = plan.retention_bytes;
     settings.log.retention_age_ns = plan.retention_age_ns;
@@ -588,204 +561,29 @@ fn prepare(
     }
     settings.listen.shared_memory_bytes = plan.has_shared_memory.then_some(4 << 10);
     settings.security.tls_cert = plan.has_tls.then(|| certificate(dir, id));
-    // A released program is a single word. That of 0.5 refuses today's default.
-    if plan.program.len() == 1 {
-        settings.batch.events_max = tercet::base::limits::BATCH_EVENTS_MAX;
+    settings.security.allow_plaintext = !plan.has_tls && settings.is_reachable_from_other_machines();
+    let mut node = Node::create(dir, &settings, plan.program.clone(), TIMEOUT)?;
+    node.client = client_proxy(plan, network, id).unwrap_or(direct);
+    node.direct = direct;
+    node.peer = peer;
+    node.prefix = hosts.map(|hosts| hosts.prefix(id)).unwrap_or_default();
+    node.log = Some(dir.join(format!("node-{id}.log")));
+    node.variables.extend(plan.bug.map(|bug| (BUG_VARIABLE, bug.into())));
+    if plan.has_faulty_disks {
+        fs::create_dir(faults_dir(&node))?;
+        node.variables.push((faulty_disk::DIRECTORY_VARIABLE, faults_dir(&node).into()));
     }
-    let config = dir.join(format!("node-{id}.toml"));
-    fs::write(&config, settings.render())?;
-    let node = Node {
-        id,
-        direct,
-        peer,
-        client: client_proxy(plan, network, id).unwrap_or(direct),
-        http: settings.http.listen,
-        data_dir,
-        log: dir.join(format!("node-{id}.log")),
-        config,
-        program: plan.program.clone(),
-        has_faulty_disk: plan.has_faulty_disks,
-        needs_plaintext: !plan.has_tls && settings.is_reachable_from_other_machines(),
-        bug: plan.bug,
-        prefix: Vec::new(),
-        process: NodeProcess::default(),
-    };
-    Ok((node, settings))
+    Ok(node)
 }
 
-impl Node {
-    /// The control directory of the node's [`faulty_disk`].
-    fn faults_dir(&self) -> PathBuf {
-        self.data_dir.with_file_name(format!("faults-{}", self.id))
-    }
+/// The control directory of the node's [`faulty_disk`].
+fn faults_dir(node: &Node) -> PathBuf {
+    node.data_dir.with_file_name(format!("faults-{}", node.id))
+}
 
-    /// Delays each sync of the node's disk from now on.
-    ///
-    /// # Errors
-    /// The control directory cannot be written.
-    pub fn delay_syncs(&self, delay: Duration) -> LabResult<()> {
-        Ok(fs::write(self.faults_dir().join(FLUSH_STALL), delay.as_millis().to_string())?)
+fn launch(node: &mut Node, flags: &[&str]) -> LabResult<()> {
+    if faults_dir(node).exists() {
+        faulty_disk::forget_unsynced(&faults_dir(node))?;
     }
-
-    /// The same for each write.
-    ///
-    /// # Errors
-    /// The control directory cannot be written.
-    pub fn delay_writes(&self, delay: Duration) -> LabResult<()> {
-        Ok(fs::write(self.faults_dir().join(WRITE_STALL), delay.as_millis().to_string())?)
-    }
-
-    /// Reverts the node's unsynced writes. Its process must have ended.
-    ///
-    /// # Errors
-    /// A directory cannot be read or written.
-    pub fn revert_unsynced(&self) -> LabResult<()> {
-        Ok(faulty_disk::revert_unsynced(&self.faults_dir(), &self.data_dir)?)
-    }
-
-    fn spawn(&mut self) -> LabResult<()> {
-        self.spawn_with(&[])
-    }
-
-    fn spawn_with(&mut self, flags: &[&str]) -> LabResult<()> {
-        let words = [&self.prefix[..], &self.program[..]].concat();
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]);
-        if self.has_faulty_disk {
-            fs::create_dir_all(self.faults_dir())?;
-            faulty_disk::forget_unsynced(&self.faults_dir())?;
-            command.env(faulty_disk::DIRECTORY_VARIABLE, self.faults_dir());
-        }
-        // A released program is a single word. That of 0.5 refuses this setting without a certificate.
-        if self.needs_plaintext && self.program.len() > 1 {
-            command.env("TERCET_SECURITY_ALLOW_PLAINTEXT", "true");
-        }
-        if let Some(bug) = self.bug {
-            command.env(BUG_VARIABLE, bug);
-        }
-        // A prefix can put the node into another network namespace.
-        let notify_file = (!self.prefix.is_empty()).then(|| self.config.with_extension("notify"));
-        if let Some(stale) = notify_file.as_ref().filter(|file| file.exists()) {
-            fs::remove_file(stale)?;
-        }
-        let command = node_command(command, &self.config, flags);
-        self.process = NodeProcess::start(command, notify_file.as_deref(), append_to(&self.log))?;
-        Ok(())
-    }
-
-    fn wait_ready(&mut self, interrupt: &Interrupt) -> LabResult<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        while let Err(end) = self.process.wait_ready(Instant::now() + 10 * LOOK) {
-            interrupt.check()?;
-            if end.is_some() || Instant::now() >= deadline {
-                let said = self.process.last_line();
-                return Err(LabError::Failed(format!(
-                    "node {} did not start; its last log line: {said}",
-                    self.id
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// The node's next process is started by this command.
-    pub fn set_prefix(&mut self, words: &[&str]) {
-        self.prefix = words.iter().map(OsString::from).collect();
-    }
-
-    /// Whether the node has a process, which may be frozen.
-    #[must_use]
-    pub fn is_running(&self) -> bool {
-        self.pid().is_some()
-    }
-
-    /// The node's process.
-    #[must_use]
-    pub fn pid(&self) -> Option<u32> {
-        self.process.pid()
-    }
-
-    /// Freezes the process with SIGSTOP, and waits until it has stopped.
-    pub fn freeze(&self) {
-        self.process.signal(Signal::STOP);
-        let deadline = Instant::now() + Duration::from_secs(1);
-        while !self.process.is_frozen() && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_micros(200));
-        }
-    }
-
-    pub fn resume(&self) {
-        self.process.signal(Signal::CONT);
-    }
-
-    fn terminate(&mut self) -> LabResult<Option<i32>> {
-        if !self.is_running() {
-            return Ok(None);
-        }
-        self.process.signal(Signal::TERM);
-        let late = || {
-            LabError::Failed(format!(
-                "node {} did not stop within {TIMEOUT:?} of SIGTERM and was killed",
-                self.id
-            ))
-        };
-        Ok(self.process.wait_exit(Instant::now() + TIMEOUT).ok_or_else(late)?.code())
-    }
-
-    /// Changes the boot id in the hard state of a stopped node, so that its next start looks like one after a reboot.
-    ///
-    /// # Errors
-    /// The hard state cannot be read or written.
-    pub fn pretend_reboot(&self) -> LabResult<()> {
-        let path = self.data_dir.join(HARD_STATE_NAME);
-        let failed = |error: LogError| LabError::Failed(format!("node {}: {error}", self.id));
-        let (mut file, mut stored) = HardStateFile::open(&RealDisk, &path, true).map_err(failed)?;
-        stored.boot_id_hash = !stored.boot_id_hash;
-        file.write(&stored).and_then(|()| file.sync_copy()).map_err(|error| failed(error.into()))
-    }
-
-    /// How often the node's log contains this text.
-    #[must_use]
-    pub fn count_in_log(&self, what: &str) -> usize {
-        fs::read_to_string(&self.log).map_or(0, |text| text.matches(what).count())
-    }
-
-    /// Runs `tercet log verify` on the data directory of a stopped node. Returns its exit code (0 intact, 4 damaged)
-    /// and its messages.
-    ///
-    /// # Errors
-    /// The command cannot be run.
-    pub fn verify(&self) -> LabResult<(Option<i32>, String)> {
-        self.command(&["log", "verify", "--data-dir", &self.data_dir.to_string_lossy()])
-    }
-
-    /// Runs `tercet` with these arguments. Returns its exit code and its messages.
-    fn command(&self, arguments: &[&str]) -> LabResult<(Option<i32>, String)> {
-        let mut command = Command::new(&self.program[0]);
-        command.args(&self.program[1..]).args(arguments);
-        let output = command.stdin(Stdio::null()).output()?;
-        let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        Ok((output.status.code(), said))
-    }
-
-    /// Runs `tercet` with these arguments.
-    ///
-    /// # Errors
-    /// The command fails.
-    pub fn run(&self, arguments: &[&str]) -> LabResult<()> {
-        match self.command(arguments)? {
-            (Some(0), _) => Ok(()),
-            (_, said) => Err(LabError::Failed(format!("tercet {}: {said}", arguments.join(" ")))),
-        }
-    }
-
-    /// Changes the settings. They apply from the next start.
-    ///
-    /// # Errors
-    /// The settings cannot be read or written.
-    pub fn change_settings(&self, change: impl FnOnce(&mut Settings)) -> LabResult<()> {
-        let mut settings = Settings::from_file(&self.config)?;
-        change(&mut settings);
-        Ok(fs::write(&self.config, settings.render())?)
-    }
+    Ok(node.try_launch(flags)?)
 }

@@ -1,7 +1,6 @@
 //! The errors of the tools, with their exit codes.
 
 use tercet::Error;
-use tercet::NodeError;
 use thiserror::Error;
 
 #[derive(Debug, Error)]
@@ -14,9 +13,6 @@ pub enum LabError {
     Failed(String),
     #[error("{0}")]
     Client(#[from] Error),
-    /// A node could not be formatted.
-    #[error("{0}")]
-    Node(#[from] NodeError),
     #[error("{0}")]
     System(#[from] std::io::Error),
     /// A guarantee of Tercet was violated.
@@ -34,7 +30,7 @@ impl LabError {
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Environment(_) => 2,
-            Self::Failed(_) | Self::Client(_) | Self::Node(_) | Self::System(_) => 1,
+            Self::Failed(_) | Self::Client(_) | Self::System(_) => 1,
             Self::Violation(_) => 4,
             Self::Interrupted => 5,
         }

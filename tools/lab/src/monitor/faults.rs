@@ -55,9 +55,7 @@ const fn fault(
 fn expire_certificate(lab: &mut Lab, allows_plaintext: bool) -> LabResult<Option<Heal>> {
     let victim = lab.victim();
     let dir = lab.victim().data_dir.with_extension("certificates");
-    let config = victim.config.to_string_lossy();
-    let output = dir.to_string_lossy();
-    victim.run(&["certs", "--config", &config, "--output", &output])?;
+    victim.create_certificates(&dir)?;
     let id = lab.victim.to_string();
     let issued = Command::new("sh").args(["-c", ISSUE_EXPIRED, "sh", &id]).current_dir(&dir).output()?;
     if !issued.status.success() {
@@ -81,15 +79,15 @@ fn expire_certificate(lab: &mut Lab, allows_plaintext: bool) -> LabResult<Option
 
 pub const FAULTS: &[Fault] = &[
     fault("slow disk", ("slow disk", "a-node-is-slow.md", &["TercetSlowDisk"]), |lab| {
-        lab.victim().delay_syncs(Duration::from_millis(150))?;
-        heal(|lab| lab.victim().delay_syncs(Duration::ZERO))
+        lab.cluster.delay_syncs(lab.victim, Duration::from_millis(150))?;
+        heal(|lab| lab.cluster.delay_syncs(lab.victim, Duration::ZERO))
     }),
     fault(
         "hanging disk",
         ("the disk finishes no writes", "disk-failing.md", &["TercetFollowerBehind"]),
         |lab| {
-            lab.victim().delay_syncs(Duration::from_secs(5))?;
-            heal(|lab| lab.victim().delay_syncs(Duration::ZERO))
+            lab.cluster.delay_syncs(lab.victim, Duration::from_secs(5))?;
+            heal(|lab| lab.cluster.delay_syncs(lab.victim, Duration::ZERO))
         },
     ),
     fault("dead peer", ("Connection refused", "a-node-died.md", &["TercetNodeDown"]), |lab| {

@@ -4,10 +4,11 @@
 mod faults;
 pub mod prometheus;
 
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use tercet::Cluster as Client;
+use tercet_test_nodes::command_of;
 
 use self::faults::{FAULTS, Fault};
 use self::prometheus::Prometheus;
@@ -156,10 +157,8 @@ impl Lab {
 
     /// The line of `tercet status` that names the fault and its playbook.
     fn find_in_status(&self, fault: &Fault) -> LabResult<Option<String>> {
-        let servers: Vec<String> = self.cluster.servers().iter().map(ToString::to_string).collect();
-        let program = &self.cluster.node(self.victim).program;
-        let mut command = Command::new(&program[0]);
-        command.args(&program[1..]).args(["status", "--servers", &servers.join(",")]);
+        let mut command = command_of(&self.victim().program);
+        command.args(["status", "--servers", &self.cluster.list_servers()]);
         let output = command.stdin(Stdio::null()).output()?;
         let text = [output.stdout, output.stderr].concat();
         let text = String::from_utf8_lossy(&text).into_owned();

@@ -254,10 +254,10 @@ impl Operator<'_> {
     }
 
     fn back_up(&self) -> LabResult<()> {
-        let servers: Vec<String> = self.cluster.servers().iter().map(ToString::to_string).collect();
+        let servers = self.cluster.list_servers();
         let output = self.cluster.dir().join("backup");
         let output = output.to_string_lossy();
-        self.cluster.nodes[0].run(&["backup", "--servers", &servers.join(","), "--output", &output])
+        Ok(self.cluster.nodes[0].run(&["backup", "--servers", &servers, "--output", &output])?)
     }
 
     /// All nodes get other IP addresses. Their names and settings stay the same.

@@ -256,7 +256,7 @@ impl<'a> Campaign<'a> {
         let ids = cluster.ids();
         cluster.cut_power(&ids)?;
         cluster.restore_power(&ids)?;
-        ids.iter().try_for_each(|id| cluster.node(*id).pretend_reboot())?;
+        ids.iter().try_for_each(|id| cluster.pretend_reboot(*id))?;
         // After a power loss of all nodes, a `memory` cluster starts only with this flag.
         let flags: &[&str] = if self.options.keeps_all_events() { &[] } else { &["--accept-loss"] };
         ids.iter().try_for_each(|id| cluster.restart_with(*id, flags))
@@ -274,7 +274,7 @@ impl<'a> Campaign<'a> {
         cluster.node(third).freeze();
         cluster.node(frozen).resume();
         cluster.restore_power(&[leader])?;
-        cluster.node(leader).pretend_reboot()?;
+        cluster.pretend_reboot(leader)?;
         let restarted = cluster.restart(leader);
         // They may need the third node, to settle an unconfirmed tail or to recover from the loss of their memory.
         let without_third =

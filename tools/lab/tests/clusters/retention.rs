@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tercet::base::clock::NS_PER_S;
-use tercet::config::Settings;
 use tercet::log::FREE_FILES_MAX;
 
 use crate::cluster::{TestCluster, run, run_with, wait_for};
@@ -190,13 +189,6 @@ fn follower_behind_log_start_gets_checkpoint() {
     cluster.stop_and_verify();
 }
 
-fn set_retention(cluster: &TestCluster, position: usize, change: impl Fn(&mut Settings)) {
-    let path = &cluster.nodes[position].config;
-    let mut settings = Settings::from_file(path).unwrap();
-    change(&mut settings);
-    fs::write(path, settings.render()).unwrap();
-}
-
 fn transfer(cluster: &TestCluster, position: usize) {
     let node = cluster.nodes[position].id.to_string();
     run(&["transfer", "--servers", &cluster.servers(), "--to", &node]).expect_code(0);
@@ -227,7 +219,7 @@ fn pitfall_64_one_settings_file_deletes_nothing() {
     let status = run(&["status", "--servers", &cluster.servers()]).expect_code(0).text();
     assert!(status.contains("log.retention_bytes is 8MiB here, but not set on node 3"), "{status}");
     // Once all nodes have the same value, it applies.
-    set_retention(&cluster, 2, |settings| settings.log.retention_bytes = Some(SEGMENT_BYTES));
+    cluster.nodes[2].configure(|settings| settings.log.retention_bytes = Some(SEGMENT_BYTES));
     assert_eq!(cluster.nodes[2].stop(), Some(0));
     cluster.nodes[2].start();
     let rows = wait_for("retention deletes events", || {
@@ -283,7 +275,7 @@ fn quiet_log_deletes_old_events() {
     assert_eq!(number(&copied.json(), "last_offset"), 3);
     run(&["log", "verify", "--data-dir", &copy]).expect_code(0);
     (0..3).for_each(|position| {
-        set_retention(&cluster, position, |settings| settings.log.retention_age_ns = None);
+        cluster.nodes[position].configure(|settings| settings.log.retention_age_ns = None);
     });
     cluster.kill_and_restart();
     cluster.leader();

@@ -237,7 +237,7 @@ fn slow_disks_and_links_still_elect_a_leader() {
     let mut cluster = Cluster::start(&plan, &Interrupt::default()).unwrap();
     let delay_syncs = |cluster: &Cluster, ms| {
         let delay = Duration::from_millis(ms);
-        cluster.nodes.iter().try_for_each(|node| node.delay_syncs(delay)).unwrap();
+        cluster.nodes.iter().try_for_each(|node| cluster.delay_syncs(node.id, delay)).unwrap();
     };
     delay_syncs(&cluster, 300);
     cluster.network().unwrap().delay_all(Duration::from_millis(60)).unwrap();
@@ -367,7 +367,7 @@ fn one_way_cut(cut: impl Fn(&Cluster, u16, u16)) {
 fn assert_change_logged(cluster: &Cluster, old: u16, reasons: &[&str]) {
     for node in &cluster.nodes {
         let count = |_: &Cluster| {
-            let text = std::fs::read_to_string(&node.log)?;
+            let text = node.read_log();
             let line = format!("leader changed from node {old} to ");
             let changes: Vec<&str> = text.lines().filter(|text| text.contains(&line)).collect();
             if let Some(change) = changes.first() {
@@ -397,7 +397,7 @@ fn leader_changes_are_logged_with_reason() {
     }
     // What the old leader notices first depends on where it was stopped, and on when it hears from the others.
     let reasons = ["did not run for ", "missed the heartbeats", "lost quorum", "no disk write finished"];
-    let log = std::fs::read_to_string(&cluster.node(second).log).unwrap();
+    let log = cluster.node(second).read_log();
     let changed = format!("leader changed from node {second} to ");
     let changes: Vec<&str> = log.lines().filter(|line| line.contains(&changed)).collect();
     assert!(changes.len() == 1 && reasons.iter().any(|reason| changes[0].contains(reason)), "{changes:?}");
@@ -563,7 +563,7 @@ fn slowest_events_name_the_slow_disk() {
     let down = others[1];
     // With one node down, every event needs the slow disk.
     cluster.kill(down).unwrap();
-    cluster.node(slow).delay_syncs(Duration::from_millis(80)).unwrap();
+    cluster.delay_syncs(slow, Duration::from_millis(80)).unwrap();
     for _ in 0..3 {
         client.send(1);
         client.drain();

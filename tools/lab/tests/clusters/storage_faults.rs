@@ -234,7 +234,7 @@ fn idle_clients_cannot_exhaust_file_descriptors() {
     let mut cluster = TestCluster::start(3);
     for node in &mut cluster.nodes {
         assert_eq!(node.stop(), Some(0));
-        node.open_files_max = Some(256);
+        node.set_limits("ulimit -S -n 64 && ulimit -H -n 256");
     }
     cluster.nodes.iter_mut().for_each(TestNode::launch);
     cluster.nodes.iter_mut().for_each(TestNode::wait_ready);

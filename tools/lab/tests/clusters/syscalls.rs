@@ -144,7 +144,7 @@ fn entry_needs_no_more_system_calls() {
 
 /// The system calls and the sleeps of each node for one entry.
 fn count_round(cluster: &Cluster, publisher: &mut Publisher) -> Result<Vec<[f64; 2]>, String> {
-    let pids = || cluster.nodes.iter().map(|node| node.pid().unwrap());
+    let pids = || cluster.nodes.iter().map(|node| node.process.pid().unwrap());
     let counters = pids().map(start_counter).collect::<Result<Vec<Child>, String>>()?;
     let before: Vec<f64> = pids().map(count_sleeps).collect();
     publish(publisher, EVENTS);
@@ -169,10 +169,10 @@ fn follower_answers_while_its_own_write_hangs() {
     let answers_during_own_write = |_: &Cluster| {
         publish(&mut publisher, 50);
         let [begun, finished] = read_counters();
-        cluster.node(follower).delay_syncs(Duration::from_millis(1_500))?;
+        cluster.delay_syncs(follower, Duration::from_millis(1_500))?;
         publish(&mut publisher, 20);
         let is_hanging = read_counters() == [begun + 1, finished];
-        cluster.node(follower).delay_syncs(Duration::ZERO)?;
+        cluster.delay_syncs(follower, Duration::ZERO)?;
         cluster.settled(TIMEOUT)?;
         Ok(is_hanging.then_some(()))
     };
@@ -244,7 +244,7 @@ fn count_spinning(threads: ThreadingMode, cores: usize, burst: usize) -> Option<
         }
     };
     publish(WARM_UP);
-    let pid = cluster.node(1).pid().unwrap();
+    let pid = cluster.node(1).process.pid().unwrap();
     let entries = read_node_counter(&cluster, "batcher_batches_sealed");
     let first =
         std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|task| task.unwrap().path()).find(
@@ -321,13 +321,13 @@ fn spinning_node_answers_while_its_write_hangs() {
             publish(&mut publisher, 50);
             let before = count_writes();
             publish(&mut publisher, 1);
-            cluster.node(1).delay_writes(Duration::from_millis(1_500))?;
+            cluster.delay_writes(1, Duration::from_millis(1_500))?;
             publisher.send(Event::new("topic", b"late")).unwrap();
             publisher.poll(Duration::from_millis(100)).unwrap().for_each(drop);
             let has_begun = count_writes() == before + 2;
             publisher.poll(Duration::ZERO).unwrap().for_each(drop);
             let is_hanging = has_begun && publisher.in_flight() == 1;
-            cluster.node(1).delay_writes(Duration::ZERO)?;
+            cluster.delay_writes(1, Duration::ZERO)?;
             publisher.flush().unwrap();
             Ok(is_hanging.then_some(()))
         };
