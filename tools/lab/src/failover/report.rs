@@ -112,7 +112,7 @@ pub fn histogram(values: &[u64]) -> Vec<(Option<u64>, usize)> {
 
 impl Round {
     /// One line for the progress on stderr.
-    pub fn to_line(&self, kind: Kind) -> String {
+    pub(super) fn to_line(&self, kind: Kind) -> String {
         format!(
             "{} of node {}: outage {:.3} ms, {} election(s); caught up {:.0} ms after its return, greatest latency {:.3} ms",
             kind.as_str(),
