@@ -38,7 +38,7 @@ impl Drop for PreviousClients {
 
 impl PreviousClients {
     pub fn start(program: &Path, cluster: &Cluster) -> LabResult<Self> {
-        let servers = list_servers(cluster);
+        let servers = cluster.list_servers();
         let client = |command: &str| {
             let mut client = Command::new(program);
             client.args([command, "--servers", &servers, "--topic", TOPIC]);
@@ -102,15 +102,11 @@ impl PreviousClients {
     }
 }
 
-fn list_servers(cluster: &Cluster) -> String {
-    Vec::from_iter(cluster.servers().iter().map(ToString::to_string)).join(",")
-}
-
 fn run(program: &[OsString], cluster: &Cluster, command: &str, input: &str) -> io::Result<Output> {
     let mut child = Command::new(&program[0])
         .args(&program[1..])
         .args(command.split(' '))
-        .env("TERCET_SERVERS", list_servers(cluster))
+        .env("TERCET_SERVERS", cluster.list_servers())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -140,12 +140,7 @@ impl Stored {
         if !self.holds_after(call, first.offset - 1) {
             return Err("it is stored although a condition did not hold");
         }
-        let recent = self
-            .ids
-            .range(..first.offset)
-            .rev()
-            .take(self.remembered_ids)
-            .filter(|(offset, _)| self.has_sum(**offset));
+        let recent = self.ids.range(..first.offset).rev().take(self.remembered_ids);
         if call.id.as_ref().is_some_and(|id| recent.into_iter().any(|(_, found)| found == id.as_bytes())) {
             return Err("its id is stored twice");
         }
