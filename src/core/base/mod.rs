@@ -7,6 +7,7 @@ pub mod address;
 pub mod bytes;
 pub mod checksum;
 pub mod clock;
+pub mod counter_table;
 pub mod document;
 pub mod durability;
 pub mod files;

@@ -7,6 +7,7 @@
 //! the status.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 
 use super::histogram::{self, BucketCount, Buckets, Histogram};
-use crate::base::status::StatusText;
+use crate::base::status::{NodeMetrics, PeerMetrics, StatusText};
 
 /// Identifies a counter or a histogram.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -175,6 +176,26 @@ impl Counters {
         self.rows.lock().iter().map(value).collect()
     }
 
+    /// The values of the node's own counters. They aren't from exactly the same time.
+    pub fn metrics(&self) -> NodeMetrics {
+        let mut metrics = NodeMetrics::default();
+        for row in self.rows.lock().iter().filter(|row| row.key.instance.is_none()) {
+            metrics.set(row.key.name, row.cell.load(Ordering::Relaxed));
+        }
+        metrics
+    }
+
+    /// The values of each peer's counters, by the peer's id.
+    pub fn peer_metrics(&self) -> BTreeMap<u16, PeerMetrics> {
+        let mut peers = BTreeMap::<u16, PeerMetrics>::new();
+        for (CounterKey { name, instance }, value) in self.values() {
+            if let Some(peer) = instance {
+                peers.entry(peer).or_default().set(name, value);
+            }
+        }
+        peers
+    }
+
     /// Replaces the texts that [`Counters::texts`] returns.
     pub fn set_texts(&self, texts: Vec<StatusText>) {
         *self.texts.lock() = texts;
@@ -206,7 +227,8 @@ impl Counters {
         taken.into_iter().map(|(key, value)| (shown(key), value)).collect()
     }
 
-    /// The value of a counter without an instance, if it exists.
+    /// The value of a counter without an instance, if it exists. It is for tests: the compiler checks only the fields of
+    /// [`Counters::metrics`].
     pub fn value(&self, name: &str) -> Option<u64> {
         let rows = self.rows.lock();
         let row = rows.iter().find(|row| row.key.name == name && row.key.instance.is_none())?;
@@ -222,7 +244,7 @@ impl fmt::Debug for Counters {
 
 #[cfg(test)]
 mod tests {
-    use super::{BucketCount, Counter, CounterKey, Counters, Padded};
+    use super::{BucketCount, Counter, CounterKey, Counters, NodeMetrics, Padded, PeerMetrics};
 
     #[test]
     fn snapshot_is_sorted_by_name() {
@@ -238,6 +260,22 @@ mod tests {
         assert_eq!(counters.snapshot(), expected.map(|(name, value)| (name.to_owned(), value)));
         assert_eq!(counters.value("ring_stalls"), Some(5));
         assert_eq!(counters.value("sent"), None);
+    }
+
+    #[test]
+    fn metrics_have_the_types_of_the_table() {
+        let counters = Counters::new();
+        assert_eq!(counters.metrics().term, None);
+        counters.register("term").set(0);
+        counters.register("batcher_in_doubt").set(1);
+        counters.register("log_writer_log_bytes").set(7);
+        counters.register("batcher_trims").set(9);
+        counters.register_instance("clients", 2).set(5);
+        counters.register_instance("peer_clock_offset_us", 2).set((-3_i64).cast_unsigned());
+        let node = NodeMetrics { term: Some(0), is_recovering: true, log_bytes: 7, ..NodeMetrics::default() };
+        assert_eq!(counters.metrics(), node);
+        let peer = PeerMetrics { clock_offset_us: Some(-3), ..PeerMetrics::default() };
+        assert_eq!(counters.peer_metrics(), [(2, peer)].into());
     }
 
     #[test]

@@ -5,13 +5,13 @@
 //! - [`Histogram`]: the same for times. It is small and always on.
 //! - [`LatencyRecorder`]: a more precise histogram of latencies, owned by one thread.
 //!
-//! `names` has the names of the counters that commands read.
+//! The counters of a node are declared in `base/counter_table.rs`.
 
 mod counters;
 mod histogram;
+pub mod histogram_names;
 #[cfg(feature = "latency")]
 mod latency;
-pub mod names;
 
 pub use counters::{ConsumerGauges, Counter, CounterKey, Counters};
 pub use histogram::{BucketCount, Histogram};

@@ -6,12 +6,13 @@
 
 use super::Agent;
 use super::connections::connection::{InboxSize, PeerStream};
+use super::counters::AckReceiverCounters;
 use super::rings::ReceiverRings;
 use super::rings::commands::{LinkClosed, PeerMessage, PeerMessageBody};
 use crate::base::ids::GroupId;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};
-use crate::metrics::{Counter, Counters};
+use crate::metrics::Counters;
 use crate::protocol::frame::RefuseCode;
 use crate::protocol::peer::{PeerFrame, PeerHelloReply, decode_peer_frame};
 
@@ -19,23 +20,6 @@ use crate::protocol::peer::{PeerFrame, PeerHelloReply, decode_peer_frame};
 const READ_BUDGET: usize = 1 << 20;
 const INBOX_SIZE: InboxSize = InboxSize { usual_bytes: 512 << 10, limit_bytes: FRAME_BYTES_MAX };
 const FRAMES_LIMIT: usize = 64;
-
-#[derive(Debug)]
-struct AckReceiverCounters {
-    bytes_received: Counter,
-    frames_received: Counter,
-    frames_refused: Counter,
-}
-
-impl AckReceiverCounters {
-    fn new(counters: &Counters, instance: u16) -> Self {
-        Self {
-            bytes_received: counters.register_instance("ack_receiver_bytes_received", instance),
-            frames_received: counters.register_instance("ack_receiver_frames_received", instance),
-            frames_refused: counters.register_instance("ack_receiver_frames_refused", instance),
-        }
-    }
-}
 
 pub struct AckReceiver<N: Net> {
     group: GroupId,

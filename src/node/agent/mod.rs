@@ -20,7 +20,7 @@ pub mod batcher;
 pub mod boot;
 pub mod conductor;
 pub mod connections;
-mod counter_set;
+pub(crate) mod counters;
 pub mod delivery;
 pub mod dispatcher;
 pub mod log_writer;

@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use super::Agent;
 use super::connections::connection::{Connection, InboxSize, PeerStream};
+use super::counters::PeerSenderCounters;
 use super::rings::SenderRings;
 use super::rings::commands::{LinkClosed, LinkState, SenderCommand};
 use crate::base::ids::GroupId;
 use crate::base::net::{Net, NetStream, Readiness};
-use crate::metrics::{Counter, Counters};
+use crate::metrics::Counters;
 use crate::protocol::peer::{
     AppendHeader, encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
@@ -30,24 +31,6 @@ const COMMANDS_LIMIT: usize = 256;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The peer sends nothing on this stream.
 const INBOX_SIZE: InboxSize = InboxSize { usual_bytes: 1024, limit_bytes: 4096 };
-
-#[derive(Debug)]
-struct PeerSenderCounters {
-    bytes_sent: Counter,
-    frames_sent: Counter,
-    // Commands dropped because no stream was open. Raft sends them again.
-    frames_dropped: Counter,
-}
-
-impl PeerSenderCounters {
-    fn new(counters: &Counters, instance: u16) -> Self {
-        Self {
-            bytes_sent: counters.register_instance("peer_sender_bytes_sent", instance),
-            frames_sent: counters.register_instance("peer_sender_frames_sent", instance),
-            frames_dropped: counters.register_instance("peer_sender_frames_dropped", instance),
-        }
-    }
-}
 
 pub struct PeerSender<N: Net> {
     stream: PeerStream<N>,

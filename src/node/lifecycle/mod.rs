@@ -52,7 +52,7 @@ use crate::entry::Configuration;
 use crate::http::HttpServer;
 use crate::log::layout::{LOCK_NAME, OWN_SNAPSHOTS_NAME};
 use crate::log::{Disk, DiskErrorKind, Identity, KnownAddresses, LogError, RealDisk};
-use crate::metrics::{Counters, names};
+use crate::metrics::Counters;
 use crate::net::{bind_listener, raise_listener};
 use crate::raft::is_unknown_tail;
 use crate::runtime::{Listeners, NodeParts, NodeThreads, ServiceThread};
@@ -346,7 +346,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             }
         }
 
-        self.repaired_entries += threads.counters().value("mending_entries_mended").unwrap_or(0);
+        self.repaired_entries += threads.counters().metrics().entries_repaired;
         self.monitor.set(Phase::Starting, Counters::new());
         let fatal = self.threads.take().and_then(Self::end);
         fatal.map_or_else(|| self.launch().map(Some), |fatal| Err(NodeFailure::Fatal(fatal)))
@@ -406,9 +406,8 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
     pub fn is_ready(&self) -> bool {
         let is_ready = |control: &Control| control.is_ready() && control.damage().is_none();
         let has_started = |threads: &NodeThreads| {
-            [names::SERVICE_IS_STARTING, names::TABLES_IS_STARTING]
-                .iter()
-                .all(|name| threads.counters().value(name) == Some(0))
+            let metrics = threads.counters().metrics();
+            !metrics.service_is_starting && !metrics.tables_is_starting
         };
         self.repair.is_none()
             && self.control().is_some_and(is_ready)

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::agent::connections::access::Access;
+use crate::agent::counters::SecurityCounters;
 use crate::agent::rings::control::Control;
 use crate::base::checksum::hash64;
 use crate::base::document::Document;
@@ -21,7 +22,7 @@ use crate::base::shell::shell_word;
 use crate::base::status::{StatusText, TextKind};
 use crate::base::tls::{ANY_NODE, ClientRefusal, node_name};
 use crate::config::parse_clients;
-use crate::metrics::{Counter, Counters, names};
+use crate::metrics::Counters;
 use crate::net::{CredentialFiles, Credentials, SharedCredentials};
 use crate::settings::{SecuritySettings, Settings};
 use crate::stream::Clients;
@@ -33,13 +34,7 @@ const READ_INTERVAL: Duration = Duration::from_millis(500);
 struct Gauges {
     registry: Counters,
     control: Control,
-    is_open: Counter,
-    allows_plaintext: Counter,
-    certificate_end: Counter,
-    certificate_renewal: Counter,
-    client_refusal: Counter,
-    clients_checksum: Counter,
-    authorities_checksum: Counter,
+    counters: SecurityCounters,
 }
 
 /// Reads the files of `[security]` like a start of the node. Returns the warnings that it would log.
@@ -225,47 +220,41 @@ impl Security {
         self.gauges = Some(Gauges {
             registry: counters.clone(),
             control: control.clone(),
-            is_open: counters.register(names::IS_OPEN_TO_ALL),
-            allows_plaintext: counters.register(names::ALLOWS_PLAINTEXT),
-            certificate_end: counters.register(names::CERTIFICATE_END),
-            certificate_renewal: counters.register(names::CERTIFICATE_RENEWAL),
-            client_refusal: counters.register(names::CLIENT_REFUSAL),
-            clients_checksum: counters.register(names::CLIENTS_CHECKSUM),
-            authorities_checksum: counters.register(names::AUTHORITIES_CHECKSUM),
+            counters: SecurityCounters::new(counters),
         });
         self.update_gauges();
     }
 
     fn update_gauges(&self) {
-        let Some(gauges) = &self.gauges else { return };
-        gauges.is_open.set(u64::from(self.is_open()));
-        gauges.allows_plaintext.set(u64::from(self.tls.is_some() && self.access.allows_plaintext()));
+        let Some(Gauges { registry, control, counters }) = &self.gauges else { return };
+        counters.is_open_to_all.set(u64::from(self.is_open()));
+        counters.allows_plaintext.set(u64::from(self.tls.is_some() && self.access.allows_plaintext()));
         let validity = self.tls.as_ref().map(|tls| tls.credentials.get().validity());
         let seconds = |time: Option<SystemTime>| {
             time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok())
                 .map_or(0, |time| time.as_secs())
         };
-        gauges.certificate_end.set(seconds(validity.map(|validity| validity.end)));
-        gauges.certificate_renewal.set(seconds(validity.map(|validity| validity.renewal())));
+        counters.certificate_end.set(seconds(validity.map(|validity| validity.end)));
+        counters.certificate_renewal.set(seconds(validity.map(|validity| validity.renewal())));
 
         let refusal = self.check_client_refusal();
-        gauges.client_refusal.set(refusal.map_or(0, |refusal| refusal as u64));
+        counters.client_refusal.set(refusal.map_or(0, |refusal| refusal as u64));
         let ends_soon = validity.is_some_and(|validity| validity.ends_soon());
-        gauges.control.set_client_refusal(refusal.or(ends_soon.then_some(ClientRefusal::ExpiresSoon)));
+        control.set_client_refusal(refusal.or(ends_soon.then_some(ClientRefusal::ExpiresSoon)));
 
         // The checksums show whether nodes have different files. The lowest bit is always set, because zero stands for a node without
         // certificates.
         let checksum = |text: String| hash64(0, text.as_bytes()) | 1;
         let authorities = self.tls.as_ref().map(|tls| tls.credentials.get().root_authorities());
-        gauges.authorities_checksum.set(authorities.map_or(0, |all| checksum(format!("{all:?}"))));
+        counters.authorities_checksum.set(authorities.map_or(0, |all| checksum(format!("{all:?}"))));
         let clients = self.tls.as_ref().map(|_| checksum(format!("{:?}", self.clients)));
-        gauges.clients_checksum.set(clients.unwrap_or(0));
+        counters.clients_checksum.set(clients.unwrap_or(0));
 
         let mut texts = self.access.list_plaintext_users();
         texts.extend(
             self.problem.as_ref().and_then(|problem| StatusText::new(TextKind::SecurityProblem, problem)),
         );
-        gauges.registry.set_texts(texts);
+        registry.set_texts(texts);
     }
 
     /// Reads the files again if it is time. Invalid ones change nothing. True: agents must close connections.

@@ -13,6 +13,7 @@ use super::runner::Runner;
 use super::service::InlineService;
 use super::takeover::Takeover;
 use crate::agent::Agent;
+use crate::agent::counters::SharedModeCounters;
 use crate::agent::log_writer::LogWriter;
 use crate::agent::rings::wake::WakeHandle;
 use crate::base::clock::Clock;
@@ -80,7 +81,7 @@ pub(super) fn share_writer<D: Disk + 'static>(
     let is_spinning = node.idle == IdleStrategy::Spin;
     let shared = Takeover::new((node.work, node.wake), (writer.work, writer.wake), is_spinning);
     let shared = Arc::new(if service.is_some() { shared.with_service() } else { shared });
-    let takeovers = counters.register("log_writer_takeovers");
+    let takeovers = SharedModeCounters::new(counters).takeovers;
     let agent = WriterThread { shared: Arc::clone(&shared), takeovers, deadline_ns: None, is_stalled: false };
     (move || run_node(&shared, &commands, policy, service), agent)
 }

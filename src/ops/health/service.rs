@@ -231,7 +231,6 @@ pub(super) fn service_to_json(status: &NodeStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::check_space;
-    use crate::metrics::names;
     use crate::protocol::client::NodeRole;
     use crate::sample_status::status;
 
@@ -239,9 +238,9 @@ mod tests {
     fn space_for_the_state_is_checked() {
         let note = |free_mib: i64| {
             let counters = [
-                (names::DISK_SIZE_BYTES, 1 << 40),
-                (names::DISK_FREE_BYTES, free_mib << 20),
-                (names::SERVICE_SAVED_BYTES, 100 << 30),
+                ("disk_size_bytes", 1 << 40),
+                ("disk_free_bytes", free_mib << 20),
+                ("service_saved_bytes", 100 << 30),
             ];
             check_space(&status(1, NodeRole::Follower, &counters)).map(|found| found.note)
         };

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::slowest::{self, LongestStage, longest_stage};
 use crate::client::{Latency, STAGES, SlowEvent};
 use crate::forms::show;
-use crate::metrics::{LatencyRecorder, LatencySummary};
+use crate::metrics::{LatencyRecorder, LatencySummary, histogram_names};
 
 /// The CSS class of each stage, in the order of `STAGES`. The classes are colours in `bench/report.css`.
 const CLASSES: [&str; STAGES.len()] = ["third", "fourth", "second", "first", "fifth"];
@@ -44,11 +44,10 @@ impl Stages {
         // The histograms of different nodes can't be subtracted. After a change of the leader, all values of the new leader count.
         let before = before.filter(|before| before.leader_id == after.leader_id);
         let stage = |name: &str| {
-            let name = format!("stage_{name}");
-            let old = before.and_then(|before| before.histograms.get(&name));
+            let old = before.and_then(|before| before.histograms.get(name));
             let mut recorder = LatencyRecorder::new();
             let mut sum_ns = 0.0;
-            for (ns, count) in after.histograms.get(&name).into_iter().flatten() {
+            for (ns, count) in after.histograms.get(name).into_iter().flatten() {
                 let count = count.saturating_sub(old.and_then(|old| old.get(ns)).copied().unwrap_or(0));
                 if count > 0 {
                     recorder.record_ns_times(*ns, count);
@@ -57,8 +56,8 @@ impl Stages {
             }
             Stage { mean_ns: sum_ns / recorder.count().max(1) as f64, latency: recorder.summary() }
         };
-        let stages = STAGES.map(stage);
-        let total = stage("total");
+        let stages = histogram_names::STAGES.map(stage);
+        let total = stage(histogram_names::ALL_STAGES);
         let slowest = after.slowest.into_iter().filter(|event| event.age < period).collect();
         Self { stages, total, slowest }
     }

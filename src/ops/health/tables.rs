@@ -217,14 +217,13 @@ pub(super) fn tables_to_json(status: &NodeStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::check_tables;
-    use crate::metrics::names;
     use crate::protocol::client::NodeRole;
     use crate::sample_status::status;
 
     #[test]
     fn leader_warns_from_80_percent() {
         let notes = |role, bytes: i64| {
-            let status = status(1, role, &[(names::TABLES_BYTES, bytes), (names::TABLES_BYTES_MAX, 1000)]);
+            let status = status(1, role, &[("tables_bytes", bytes), ("tables_bytes_max", 1000)]);
             check_tables(&status, &[&status]).map(|found| found.note).collect::<Vec<_>>().join("; ")
         };
         assert_eq!(notes(NodeRole::Leader, 799), "");
@@ -235,8 +234,7 @@ mod tests {
 
     #[test]
     fn follower_with_a_lower_limit_is_noted() {
-        let node =
-            |role, limit| status(1, role, &[(names::TABLES_BYTES, 2048), (names::TABLES_BYTES_MAX, limit)]);
+        let node = |role, limit| status(1, role, &[("tables_bytes", 2048), ("tables_bytes_max", limit)]);
         let follower = node(NodeRole::Follower, 1024);
         let note =
             |limit| check_tables(&follower, &[&node(NodeRole::Leader, limit)]).next().map(|found| found.note);
@@ -247,11 +245,8 @@ mod tests {
     #[test]
     fn space_for_a_save_is_checked() {
         let note = |free: i64| {
-            let counters = [
-                (names::DISK_SIZE_BYTES, 1 << 40),
-                (names::DISK_FREE_BYTES, free << 20),
-                (names::TABLES_BYTES, 70 << 20),
-            ];
+            let counters =
+                [("disk_size_bytes", 1 << 40), ("disk_free_bytes", free << 20), ("tables_bytes", 70 << 20)];
             check_tables(&status(1, NodeRole::Follower, &counters), &[]).next().map(|found| found.note)
         };
         assert_eq!(note(210), None);

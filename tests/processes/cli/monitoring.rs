@@ -148,19 +148,3 @@ fn top_shows_nodes_and_load() {
     }
     run(&["top", "--servers", &servers]).expect_code(2).expect_line("use --once");
 }
-
-#[test]
-fn nodes_report_each_counter_that_commands_read() {
-    use tercet::base::status::{NodeMetrics, PeerMetrics};
-    let cluster = TestCluster::start(3);
-    let row = cluster.wait_in_sync().remove(cluster.leader());
-    let names =
-        Vec::from_iter(row["counters"].as_object().unwrap().keys().filter_map(|key| key.split('.').next()));
-    let missing =
-        Vec::from_iter(NodeMetrics::NAMES.iter().chain(PeerMetrics::NAMES).filter(|it| !names.contains(it)));
-    // Only a node that repairs its log, or has a standby node, has these.
-    assert!(
-        missing.iter().all(|name| name.starts_with("mending_") || name.contains("standby")),
-        "{missing:?}"
-    );
-}

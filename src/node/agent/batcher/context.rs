@@ -6,7 +6,8 @@
 
 use super::callers::Callers;
 use super::log_tail::LogTail;
-use super::settings::{BatcherCounters, BatcherSettings};
+use super::settings::BatcherSettings;
+use crate::agent::counters::BatcherCounters;
 use crate::agent::rings::BatcherRings;
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, LogCommand, ReplyTo};

@@ -12,7 +12,6 @@ use crate::archive::changes::Place;
 use crate::base::ids::{NodeId, Offset};
 use crate::entry::{ArchiveRules, Configuration, Erasure, NEVER, Span, encode_noop, encode_trim};
 use crate::log::{DiskErrorKind, Purged};
-use crate::metrics::names;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece};
 use crate::protocol::peer::Report;
 use crate::stream::Producers;
@@ -227,7 +226,7 @@ impl Batcher {
         let local = LocalState {
             failure,
             has_just_failed,
-            segment_bytes: self.cx.registry.value(names::SEGMENT_BYTES).filter(|bytes| *bytes > 0),
+            segment_bytes: Some(self.cx.registry.metrics().segment_bytes).filter(|bytes| *bytes > 0),
             is_log_full: self.disk_watch.is_full(),
             can_append: self.publishing.has_capacity(&self.cx),
             is_transfer_requested: self.transfer.is_requested(),

@@ -13,7 +13,6 @@ use super::checkpoint::schedule::CheckpointSchedule;
 use super::context::Context;
 use super::members::halt_core;
 use super::retention::Boundaries;
-use super::settings::BatcherCounters;
 use super::status::Status;
 use super::status::gauges::Gauges;
 use super::status::retention::RetentionGauges;
@@ -24,6 +23,7 @@ use super::{
     LogPosition, LogTail, Members, Peers, Publishing, RaftTimeouts, RecentChains, Retention, Services,
     WriteTimes,
 };
+use crate::agent::counters::BatcherCounters;
 use crate::agent::rings::BatcherRings;
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::control::Control;

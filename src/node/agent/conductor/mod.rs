@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::Agent;
 use super::batcher::Pins;
 use super::connections::access::Access;
-use super::counter_set::counter_set;
+use super::counters::ConductorCounters;
 use super::rings::ConductorRings;
 use super::rings::commands::{ConductorNotice, ContactVerdict, LinkClosed};
 use super::rings::control::Control;
@@ -39,7 +39,7 @@ use crate::base::net::{Net, Readiness, Token};
 use crate::base::prng::Prng;
 use crate::entry::{Configuration, Durability, Member, MemberAddresses};
 use crate::log::KnownAddresses;
-use crate::metrics::{Counters, names};
+use crate::metrics::Counters;
 
 use self::dial::Dial;
 use self::handshake::Handshake;
@@ -87,21 +87,6 @@ impl ConductorSettings {
     pub const CONTROL_CONNECTIONS: usize = 16;
     pub const HANDSHAKES_LIMIT: usize = 256;
 }
-
-counter_set!(ConductorCounters {
-    accepted = "conductor_accepted",
-    // All refused connections. Some reasons have their own counters.
-    refused = "conductor_refused",
-    too_many = "conductor_too_many",
-    // The limit of client connections.
-    clients_max = names::CLIENTS_MAX,
-    timed_out = "conductor_timed_out",
-    // Connections that did not start with a hello.
-    malformed = "conductor_malformed",
-    dials = "conductor_dials",
-    // All accepted clients that have moved into shared memory.
-    shared_memory = "conductor_shared_memory",
-});
 
 const PEER_LISTENER: Token = Token(0);
 const CLIENT_LISTENER: Token = Token(1);
@@ -282,7 +267,7 @@ impl<N: Net> Conductor<N> {
             .clients_max
             .set(settings.connections_limit.min(settings.client_descriptors) as u64);
         // Programs that read JSON keep only 53 bits.
-        counters.register(names::PROCESS_NONCE).set(settings.seed % (1 << 53));
+        conductor.counters.process_nonce.set(settings.seed % (1 << 53));
         conductor.update_peers();
         Ok(conductor)
     }

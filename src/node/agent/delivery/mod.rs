@@ -22,14 +22,14 @@ use std::sync::Arc;
 use super::Agent;
 use super::connections::clients::{Client, Clients};
 use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
-use super::counter_set::counter_set;
+use super::counters::DeliveryCounters;
 use super::rings::cold_reads::Wanted;
 use super::rings::{DeliveryNotice, DeliveryRings};
 use crate::base::ids::{LogIndex, Offset, Term};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};
 use crate::entry::{LogHistory, TopicFilter};
-use crate::metrics::{Counters, names};
+use crate::metrics::Counters;
 use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage};
 
 use self::erasures::Erasures;
@@ -73,14 +73,6 @@ impl Default for DeliveryLimits {
         }
     }
 }
-
-counter_set!(DeliveryCounters {
-    subscriptions = "delivery_subscriptions",
-    entries_delivered = names::ENTRIES_DELIVERED,
-    // Reads of the log for subscribers behind the window.
-    cold_reads = "delivery_cold_reads",
-    subscribers_refused = "delivery_subscribers_refused",
-});
 
 type Subscriber<S> = Client<S, Reading>;
 

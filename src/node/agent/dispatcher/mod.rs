@@ -30,6 +30,7 @@ use super::Agent;
 use super::connections::access::User;
 use super::connections::clients::Clients;
 use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
+use super::counters::DispatcherCounters;
 use super::rings::DispatcherRings;
 use super::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId};
 use super::service::DispatcherServiceRings;
@@ -37,7 +38,7 @@ use crate::base::ids::{GroupId, ProducerId};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness};
 use crate::entry::{Durability, PARTITIONS};
-use crate::metrics::{BucketCount, Counter, CounterKey, Counters};
+use crate::metrics::{BucketCount, CounterKey, Counters};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
     AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Opening, Publish, PublishAck, PublishError,
@@ -73,26 +74,6 @@ impl Default for DispatcherLimits {
             read_budget: 256 << 10,
             frames_limit: 64,
             replies_limit: 4096,
-        }
-    }
-}
-
-#[derive(Debug)]
-struct DispatcherCounters {
-    clients_accepted: Counter,
-    clients_refused: Counter,
-    // Clients closed because they did not read their answers.
-    clients_too_slow: Counter,
-    publish_frames: Counter,
-}
-
-impl DispatcherCounters {
-    fn new(counters: &Counters) -> Self {
-        Self {
-            clients_accepted: counters.register("dispatcher_clients_accepted"),
-            clients_refused: counters.register("dispatcher_clients_refused"),
-            clients_too_slow: counters.register("dispatcher_clients_too_slow"),
-            publish_frames: counters.register("dispatcher_publish_frames"),
         }
     }
 }

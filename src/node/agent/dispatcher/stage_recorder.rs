@@ -4,15 +4,11 @@
 //! the slowest events keep all their times. The dispatcher answers latency queries from both. Only metrics change here.
 
 use crate::base::clock::NS_PER_S;
-use crate::metrics::{Counters, Histogram};
+use crate::metrics::{Counters, Histogram, histogram_names};
 use crate::protocol::client::{EventTimes, SLOWEST_MAX, STAGES};
 
 /// The slowest events are forgotten after one to two of these periods.
 const PERIOD_NS: u64 = 60 * NS_PER_S;
-
-/// The names of the histograms: `stage_` and each of the [`STAGES`].
-const NAMES: [&str; STAGES.len()] =
-    ["stage_receive", "stage_batch", "stage_network", "stage_flush", "stage_acknowledge"];
 
 #[derive(Debug)]
 struct SlowEvent {
@@ -34,8 +30,8 @@ pub(super) struct StageRecorder {
 impl StageRecorder {
     pub fn new(counters: &Counters) -> Self {
         Self {
-            stages: NAMES.map(|name| counters.register_histogram(name)),
-            total: counters.register_histogram("stage_total"),
+            stages: histogram_names::STAGES.map(|name| counters.register_histogram(name)),
+            total: counters.register_histogram(histogram_names::ALL_STAGES),
             current: Vec::new(),
             previous: Vec::new(),
             period: 0,

@@ -17,7 +17,7 @@ mod inline;
 use std::collections::VecDeque;
 
 use crate::agent::Agent;
-use crate::agent::counter_set::counter_set;
+use crate::agent::counters::LogWriterCounters;
 use crate::agent::rings::LogWriterRings;
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::commands::{Installation, LogCommand, LogEvent};
@@ -28,7 +28,7 @@ use crate::base::net::Readiness;
 use crate::entry::Durability;
 use crate::log::checkpoint::PIECE_PAUSE_NS;
 use crate::log::{Borrower, CatalogChange, Disk, DiskErrorKind, LogError, LogStore, StoredHardState};
-use crate::metrics::{Counters, Histogram, names};
+use crate::metrics::{Counters, Histogram, histogram_names};
 
 /// Most commands in one write, so that a flush stays short.
 const COMMANDS_LIMIT: usize = 1024;
@@ -55,36 +55,6 @@ const PREPARE_EVERY_NS: u64 = 5 * NS_PER_MS;
 const SLOW_WRITE_NS: u64 = 2 * NS_PER_MS;
 /// With this many slow writes among the last 32, the disk counts as slow.
 const SLOW_WRITES_LIMIT: u32 = 3;
-
-counter_set!(LogWriterCounters {
-    // Calls of fdatasync for the log.
-    flushes = "log_writer_flushes",
-    // How long they took in total.
-    flush_us = "log_writer_flush_us",
-    // Size of all segments.
-    log_bytes = names::LOG_BYTES,
-    segment_bytes = names::SEGMENT_BYTES,
-    // Files that can become the next segments.
-    spare_segments = names::SPARE_SEGMENTS,
-    // Bytes of entries written.
-    bytes_written = "log_writer_bytes_written",
-    hard_state_writes = "log_writer_hard_state_writes",
-    // How long their flushes took in total.
-    hard_state_us = "log_writer_hard_state_us",
-    // Times the disk was full when the log needed a segment.
-    disk_full = "log_writer_disk_full",
-    // The `DiskErrorKind` for which the log cannot grow, or 0.
-    refusal = names::LOG_REFUSAL,
-    // 1 if that is the limit of the file size, and not a full disk.
-    is_size_limit = names::LOG_IS_SIZE_LIMIT,
-    // 1 while entries wait because of it.
-    is_waiting = names::LOG_IS_WAITING,
-    checkpoints = "log_writer_checkpoints",
-    // Writes of the thread `node`. With `disk`, each has a single entry.
-    inline_writes = "log_writer_single_entries",
-    // Those of them that have only copied entries into the mapped tail.
-    tail_copies = "log_writer_tail_copies",
-});
 
 /// How far the log is written and flushed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -222,7 +192,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             rings,
             control,
             counters: LogWriterCounters::new(counters),
-            flush_times: counters.register_histogram("disk_flush"),
+            flush_times: counters.register_histogram(histogram_names::DISK_FLUSH),
             reported: Progress { generation, written: flushed, flushed },
             unsent_progress: None,
             unsent_hard_state: None,
@@ -322,8 +292,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         }
 
         if self.held.is_none() {
-            self.counters.refusal.set(self.store.refusal().map_or(0, |kind| kind as u64));
-            self.counters.is_size_limit.set(u64::from(self.store.is_size_limit()));
+            self.counters.log_refusal.set(self.store.refusal().map_or(0, |kind| kind as u64));
+            self.counters.log_is_size_limit.set(u64::from(self.store.is_size_limit()));
             self.counters.log_bytes.set(self.store.size_bytes());
             let spares = self.store.count_spares();
             let segment_bytes = self.store.segment_bytes();
@@ -331,7 +301,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             self.counters.segment_bytes.set(segment_bytes);
             if self.retry_at_ns.take().is_some() {
                 tracing::info!("the log accepts entries again");
-                self.counters.is_waiting.set(0);
+                self.counters.log_is_waiting.set(0);
                 self.unsent_refusal = Some(LogEvent::Refusal(None));
             }
         }
@@ -354,9 +324,9 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
     fn wait_for_disk(&mut self, error: &LogError, now_ns: u64) {
         let LogError::Disk(error) = error else { return };
         let kind = error.kind();
-        self.counters.refusal.set(kind as u64);
-        self.counters.is_size_limit.set(u64::from(error.is_size_limit()));
-        self.counters.is_waiting.set(1);
+        self.counters.log_refusal.set(kind as u64);
+        self.counters.log_is_size_limit.set(u64::from(error.is_size_limit()));
+        self.counters.log_is_waiting.set(1);
         if self.retry_at_ns.is_none() {
             self.counters.disk_full.add(u64::from(kind == DiskErrorKind::Full));
             tracing::error!("{error}; the log accepts no entries until this is fixed, and retries");

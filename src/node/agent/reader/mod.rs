@@ -23,7 +23,7 @@ use self::old_clock_steps::OldTimes;
 use self::search::{Matches, Search};
 use self::waiting::Searched;
 use super::Agent;
-use super::counter_set::counter_set;
+use super::counters::ReaderCounters;
 use super::rings::ReaderRings;
 use super::rings::cold_reads::{self, ColdReadError, ColdReadReply, ColdReadRequest};
 use super::rings::commands::{ArchiveEvent, CatchUpPurpose, CatchUpReply};
@@ -35,7 +35,7 @@ use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Readiness;
 use crate::entry::{CopiedList, Entry, EntryView, NEVER, Passing, Place, TopicFilter};
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
-use crate::metrics::{Counters, names};
+use crate::metrics::Counters;
 
 /// Size and interval of the background reads: at most 100 MB a second.
 const SCRUB_BYTES: u64 = 1 << 20;
@@ -48,19 +48,6 @@ const LIST_RETRY_NS: u64 = 5 * NS_PER_S;
 const SEARCH_NS: u64 = 5 * NS_PER_MS;
 const PIECE_BYTES: usize = 256 << 10;
 const REQUESTS_LIMIT: usize = 16;
-
-counter_set!(ReaderCounters {
-    lists_written = "reader_lists_written",
-    lists_copied = "reader_lists_copied",
-    lists_damaged = "reader_lists_damaged",
-    deleted_lists_skipped = "reader_deleted_lists_skipped",
-    key_filters_written = "reader_key_filters_written",
-    key_filters_damaged = "reader_key_filters_damaged",
-    // How often a search by key has skipped parts.
-    key_skips = "reader_key_skips",
-    archive_reads = names::ARCHIVE_READS,
-    archive_damage = "reader_archive_damage",
-});
 
 /// The agent.
 pub struct Reader<D: Disk, C> {

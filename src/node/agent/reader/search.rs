@@ -10,8 +10,8 @@
 
 use std::collections::VecDeque;
 
-use super::ReaderCounters;
 use super::keys::{Advice, KeyWork, Source};
+use crate::agent::counters::ReaderCounters;
 use crate::agent::rings::cold_reads::{ColdReadError, ColdReadRequest, Found, Wanted};
 use crate::archive::{Archive, ArchiveError, Archived, RunWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};

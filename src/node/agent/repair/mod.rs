@@ -23,7 +23,7 @@ pub use plan::{IndexRange, Inquiry, Missing, Verdict};
 
 use super::Agent;
 use super::batcher::Pins;
-use super::counter_set::counter_set;
+use super::counters::RepairCounters;
 use super::rings::commands::{
     AdvanceFrame, BatcherReply, BatcherRequest, ConductorNotice, ConductorRequest, ConnectionId,
     ContactVerdict, PeerIdentity, PeerMessageBody, SenderCommand,
@@ -36,7 +36,7 @@ use crate::base::limits::ENTRY_BYTES_MAX;
 use crate::base::net::Readiness;
 use crate::entry::{Configuration, Durability, Entry, Member};
 use crate::log::{Disk, Held, LogError, LogRepair};
-use crate::metrics::{Counters, names};
+use crate::metrics::Counters;
 use crate::protocol::client::{
     ChangeOutcome, ClientMessage, CommitAnswer, Leader, MembersAnswer, NodeRole, PeerState, PeerStatus,
     QueryOutcome, ServerMessage, StatusReply, TransferOutcome,
@@ -85,14 +85,6 @@ pub fn members_during_repair(first: Configuration, pins: &Pins) -> KnownMembers 
     let configuration = pinned.fold(first, |known, member| known.with_member(member, true));
     KnownMembers { configuration, quorum: voters / 2 + 1 }
 }
-
-counter_set!(RepairCounters {
-    entries_lost = names::ENTRIES_LOST,
-    // Entries repaired with other nodes' copies.
-    entries_repaired = names::ENTRIES_REPAIRED,
-    questions = "mending_questions",
-    answers = "mending_answers",
-});
 
 /// Why the log cannot be repaired.
 struct Failure {

@@ -1,8 +1,9 @@
 //! The metrics of `/metrics`. `docs/REFERENCE.md` lists them.
 //!
 //! The agents' counters have internal names and units, and exist only while the threads run. So [`FAMILIES`] gives each metric its public
-//! name, its unit and its source. A request copies the counters and encodes them; a missing counter counts as 0.
+//! name, and computes its value from the fields of `NodeMetrics`. A request copies the counters and encodes them; a missing counter counts as 0.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::UNIX_EPOCH;
 
@@ -13,8 +14,14 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::{Registry, Unit};
 
+use self::Source::{
+    Consumers, Flag, Fraction, Histogram, IsReady, Number, PeerHistograms, Peers, Reasons, RingStalls,
+    StageHistograms, Standbys, StartTime, Version,
+};
 use super::Monitor;
-use crate::metrics::{BucketCount, ConsumerGauges, CounterKey, names};
+use crate::base::status::{NodeMetrics, PeerMetrics};
+use crate::metrics::{BucketCount, ConsumerGauges, CounterKey, Counters, histogram_names};
+use crate::protocol::client::STAGES;
 
 /// The first upper bound of a histogram's buckets. Each further one is twice as high.
 const BUCKET_NS_MIN: u64 = 50_000;
@@ -23,421 +30,203 @@ const BUCKETS: usize = 18;
 /// A metric with its labels.
 #[derive(Debug)]
 pub struct Family {
+    /// It ends in the unit, if there is one.
     name: &'static str,
     /// What it means.
     pub help: &'static str,
-    unit: Option<BaseUnit>,
     kind: MetricType,
     source: Source,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum BaseUnit {
-    Bytes,
-    Seconds,
-}
-
-impl BaseUnit {
-    const fn get(self) -> Unit {
-        match self {
-            Self::Bytes => Unit::Bytes,
-            Self::Seconds => Unit::Seconds,
-        }
-    }
-}
-
-/// The counters or histograms from which a metric is read.
+/// Where the values of a metric come from.
 #[derive(Debug)]
 enum Source {
     /// The version of this build.
     Version,
     StartTime,
     IsReady,
-    /// 1 if the counter is not 0.
-    IsSet(&'static str),
-    /// A counter, and how many of it make one unit.
-    Counter(&'static str, f64),
-    Sum(&'static [&'static str]),
-    /// The values of a label, each with its counter.
-    Counters(&'static str, &'static [Series]),
+    Flag(fn(&NodeMetrics) -> bool),
+    Number(fn(&NodeMetrics) -> u64),
+    Fraction(fn(&NodeMetrics) -> f64),
+    Reasons(&'static [Reason]),
     /// How often each ring was full, summed over all peers.
     RingStalls,
-    /// A signed counter of each peer.
-    Peers(&'static str, f64),
-    /// A counter of each standby node whose progress is known.
-    Standbys(&'static str, f64),
+    Peers(fn(&PeerMetrics) -> f64),
+    /// A value of each standby node whose progress is known.
+    Standbys(fn(&PeerMetrics) -> f64),
     /// A value of each consumer that is behind or fails.
     Consumers(fn(&ConsumerGauges) -> Option<f64>),
     Histogram(&'static str),
-    /// The values of a label, each with its histogram.
-    Histograms(&'static str, &'static [Series]),
+    StageHistograms,
     PeerHistograms(&'static str),
 }
 
-/// One value of a metric's label.
+/// One value of the label `reason`.
 #[derive(Debug)]
-struct Series {
-    value: &'static str,
-    /// The name of the counter or histogram for this value.
+struct Reason {
     name: &'static str,
+    count: fn(&NodeMetrics) -> u64,
 }
 
-const fn gauge(name: &'static str, help: &'static str, source: Source) -> Family {
-    Family { name, help, unit: None, kind: MetricType::Gauge, source }
+const fn gauge(name: &'static str, source: Source, help: &'static str) -> Family {
+    Family { name, help, kind: MetricType::Gauge, source }
 }
 
-const fn counter(name: &'static str, help: &'static str, source: Source) -> Family {
-    Family { name, help, unit: None, kind: MetricType::Counter, source }
+const fn counter(name: &'static str, source: Source, help: &'static str) -> Family {
+    Family { name, help, kind: MetricType::Counter, source }
 }
 
-const fn histogram(name: &'static str, help: &'static str, source: Source) -> Family {
-    Family { name, help, unit: Some(BaseUnit::Seconds), kind: MetricType::Histogram, source }
-}
-
-const fn in_unit(unit: BaseUnit, family: Family) -> Family {
-    Family { unit: Some(unit), ..family }
+const fn histogram(name: &'static str, source: Source, help: &'static str) -> Family {
+    Family { name, help, kind: MetricType::Histogram, source }
 }
 
 /// All metrics. Each is present on every node from the start.
+#[rustfmt::skip]
 pub static FAMILIES: &[Family] = &[
-    Family {
-        name: "build",
-        help: "Version of the node",
-        unit: None,
-        kind: MetricType::Info,
-        source: Source::Version,
-    },
-    in_unit(
-        BaseUnit::Seconds,
-        gauge("start_time", "When the node was started, as Unix time", Source::StartTime),
-    ),
-    in_unit(
-        BaseUnit::Seconds,
-        gauge(
-            "certificate_end_time",
-            "When the node's certificate expires, as Unix time; 0 without one",
-            Source::Counter(names::CERTIFICATE_END, 1.0),
-        ),
-    ),
-    in_unit(
-        BaseUnit::Seconds,
-        gauge(
-            "certificate_renewal_time",
-            "Until when the node's certificate should be renewed, as Unix time; 0 without one",
-            Source::Counter(names::CERTIFICATE_RENEWAL, 1.0),
-        ),
-    ),
-    gauge(
-        "refuses_clients",
-        "1 if the node refuses all new clients with certificates, because of its own certificate or its clients file",
-        Source::IsSet(names::CLIENT_REFUSAL),
-    ),
-    gauge("ready", "1 if /readyz answers 200", Source::IsReady),
-    gauge("has_leader", "1 if the node knows a leader", Source::IsSet("leader_id")),
-    gauge("is_leader", "1 if the node leads the cluster", Source::Counter("is_leader", 1.0)),
-    gauge("term", "Raft term", Source::Counter("term", 1.0)),
-    gauge(
-        "commit_index",
-        "Last log entry that the node knows to be committed",
-        Source::Counter("commit_index", 1.0),
-    ),
-    gauge(
-        "missing_entries",
-        "Committed log entries that the node lacks",
-        Source::Counter("missing_entries", 1.0),
-    ),
-    counter(
-        "leader_changes",
-        "Leaders that the node has followed or been",
-        Source::Counter("batcher_leader_changes", 1.0),
-    ),
-    counter(
-        "committed_events",
-        "Events that were committed while the node ran",
-        Source::Counter("batcher_events_committed", 1.0),
-    ),
-    in_unit(
-        BaseUnit::Bytes,
-        counter(
-            "committed",
-            "Size of the log entries that were committed while the node ran",
-            Source::Counter("batcher_bytes_committed", 1.0),
-        ),
-    ),
-    counter(
-        "duplicate_events",
-        "Events that the leader already had",
-        Source::Sum(&["batcher_duplicates", "batcher_duplicate_ids"]),
-    ),
-    counter(
-        "refused_events",
-        "Events that the leader refused",
-        Source::Counters(
-            "reason",
-            &[
-                Series { value: "sequence_gap", name: "batcher_refused_gap" },
-                Series { value: "old_epoch", name: "batcher_refused_epoch" },
-                Series { value: "unknown_producer", name: "batcher_refused_producer" },
-                Series { value: "invalid", name: "batcher_refused_event" },
-                Series { value: "tables", name: names::REFUSED_ROWS },
-            ],
-        ),
-    ),
-    counter(
-        "refused_connections",
-        "Connections of clients and nodes that were refused or closed",
-        Source::Counters(
-            "reason",
-            &[
-                Series { value: "too_many", name: "conductor_too_many" },
-                Series { value: "malformed", name: "conductor_malformed" },
-                Series { value: "handshake_timeout", name: "conductor_timed_out" },
-                Series { value: "slow_reader", name: "dispatcher_clients_too_slow" },
-            ],
-        ),
-    ),
-    counter(
-        "disk_stalls",
-        "Times that the disk finished no write for election.disk_stall_limit",
-        Source::Counter("batcher_disk_stalls", 1.0),
-    ),
-    counter("ring_stalls", "Times that a queue between two threads was full", Source::RingStalls),
-    in_unit(
-        BaseUnit::Bytes,
-        gauge("log", "Size of the log on disk", Source::Counter("log_writer_log_bytes", 1.0)),
-    ),
-    in_unit(
-        BaseUnit::Bytes,
-        gauge(
-            "disk_free",
-            "Free space on the disk of the data directory",
-            Source::Counter("disk_free_bytes", 1.0),
-        ),
-    ),
-    in_unit(
-        BaseUnit::Bytes,
-        gauge("disk_size", "Size of the disk of the data directory", Source::Counter("disk_size_bytes", 1.0)),
-    ),
-    counter(
-        "repaired_entries",
-        "Damaged log entries that were replaced with copies from other nodes",
-        Source::Counter("repaired_entries", 1.0),
-    ),
-    histogram(
-        "publish_duration",
-        "Time from reading an event to its acknowledgement, at the leader",
-        Source::Histogram("stage_total"),
-    ),
-    histogram(
-        "publish_stage_duration",
-        "The same for each stage",
-        Source::Histograms(
-            "stage",
-            &[
-                Series { value: "receive", name: "stage_receive" },
-                Series { value: "batch", name: "stage_batch" },
-                Series { value: "network", name: "stage_network" },
-                Series { value: "flush", name: "stage_flush" },
-                Series { value: "acknowledge", name: "stage_acknowledge" },
-            ],
-        ),
-    ),
-    histogram("disk_flush_duration", "Time to flush the log to the disk", Source::Histogram("disk_flush")),
-    histogram(
-        "peer_round_trip",
-        "Time from a heartbeat to its reply, at the leader",
-        Source::PeerHistograms("peer_round_trip"),
-    ),
-    gauge(
-        "peer_connected",
-        "1 if the node is connected to the peer, and the peer answers",
-        Source::Peers("peer_is_connected", 1.0),
-    ),
-    gauge(
-        "peer_lag_entries",
-        "Log entries that the peer has not stored yet, at the leader. 0 while the peer is not connected",
-        Source::Peers("peer_lag_entries", 1.0),
-    ),
-    in_unit(
-        BaseUnit::Seconds,
-        gauge(
-            "peer_clock_offset",
-            "By how much the clock of the peer is ahead of this node's",
-            Source::Peers("peer_clock_offset_us", 1e6),
-        ),
-    ),
-    gauge("is_standby", "1 if the node is a standby node", Source::Counter(names::IS_STANDBY, 1.0)),
-    gauge("peer_is_standby", "1 if the peer is a standby node", Source::Peers(names::PEER_IS_STANDBY, 1.0)),
-    gauge(
-        "standby_behind_events",
-        "Committed events that the standby node has not stored, at the leader. Missing until it has reported to this node",
-        Source::Standbys(names::STANDBY_EVENTS_BEHIND, 1.0),
-    ),
-    in_unit(
-        BaseUnit::Seconds,
-        gauge(
-            "standby_behind",
-            "Time since the first of these events was written",
-            Source::Standbys(names::STANDBY_BEHIND_US, 1e6),
-        ),
-    ),
-    gauge(
-        "standby_restorable",
-        "1 if a new cluster can be restored from the standby node, by its last report",
-        Source::Standbys(names::STANDBY_CAN_BE_RESTORED, 1.0),
-    ),
-    gauge("clients", "Open client connections", Source::Counter("clients", 1.0)),
-    gauge(
-        "clients_shared_memory",
-        "Open client connections that use shared memory",
-        Source::Counter("clients_shared_memory", 1.0),
-    ),
-    gauge(
-        "clients_previous_protocol",
-        "Open client connections that use the protocol of the previous release; the next release refuses them",
-        Source::Counter("clients_previous_protocol", 1.0),
-    ),
-    gauge("clients_max", "Limit of client connections", Source::Counter("clients_max", 1.0)),
-    gauge("producers", "Producers that the cluster remembers", Source::Counter("producers", 1.0)),
-    in_unit(
-        BaseUnit::Seconds,
-        gauge(
-            "ids_remembered",
-            "How long ids last in the busiest topic without a rule: the age of the newest one that the node has forgotten; 0 if it has forgotten none since its start",
-            Source::Counter(names::IDS_REMEMBERED_MS, 1e3),
-        ),
-    ),
-    gauge(
-        "ids_used_ratio",
-        "Used part of the fullest space for ids: a rule's reserve, or that of all other topics; at 1, new ids are refused",
-        Source::Counter(names::IDS_USED_PERCENT, 100.0),
-    ),
-    counter(
-        "ids_reused",
-        "Events and transactions that were refused while the node led, because their ids belong to other events",
-        Source::Counter(names::REUSED_IDS, 1.0),
-    ),
-    counter(
-        "dead_letters",
-        "Events that consumers have given up while the node led",
-        Source::Counter(names::DEAD_LETTERS, 1.0),
-    ),
-    in_unit(
-        BaseUnit::Seconds,
-        gauge(
-            "consumer_behind",
-            "Time since the first unread event of a consumer was written, at the leader. Only consumers that are at least 10 s \
-             behind, or repeat an event: at most 100",
-            Source::Consumers(|consumer| Some(consumer.behind_ms as f64 / 1e3)),
-        ),
-    ),
-    in_unit(
-        BaseUnit::Seconds,
-        gauge(
-            "consumer_waiting",
-            "Time since the oldest event of their own topics was written that the same consumers have not handled. 0: none waits. \
-             Missing if that is not known",
-            Source::Consumers(|consumer| consumer.waiting_ms.map(|ms| ms as f64 / 1e3)),
-        ),
-    ),
-    gauge(
-        "consumer_attempts",
-        "How often the same consumers have failed at this event",
-        Source::Consumers(|consumer| Some(consumer.attempts.into())),
-    ),
-    gauge(
-        "consumer_deleted_events",
-        "Events of all topics that were deleted before the same consumers had passed them",
-        Source::Consumers(|consumer| Some(consumer.deleted_unread as f64)),
-    ),
-    gauge(
-        "service_condition",
+    Family { name: "build", help: "Version of the node", kind: MetricType::Info, source: Version },
+    gauge("start_time_seconds", StartTime, "When the node was started, as Unix time"),
+    gauge("certificate_end_time_seconds", Number(|node| node.certificate_end),
+        "When the node's certificate expires, as Unix time; 0 without one"),
+    gauge("certificate_renewal_time_seconds", Number(|node| node.certificate_renewal),
+        "Until when the node's certificate should be renewed, as Unix time; 0 without one"),
+    gauge("refuses_clients", Flag(|node| node.client_refusal > 0),
+        "1 if the node refuses all new clients with certificates, because of its own certificate or its clients file"),
+    gauge("ready", IsReady, "1 if /readyz answers 200"),
+    gauge("has_leader", Flag(|node| node.leader_id > 0), "1 if the node knows a leader"),
+    gauge("is_leader", Flag(|node| node.is_leader), "1 if the node leads the cluster"),
+    gauge("term", Number(|node| node.term.unwrap_or(0)), "Raft term"),
+    gauge("commit_index", Number(|node| node.commit_index),
+        "Last log entry that the node knows to be committed"),
+    gauge("missing_entries", Number(|node| node.missing_entries),
+        "Committed log entries that the node lacks"),
+    counter("leader_changes", Number(|node| node.leader_changes),
+        "Leaders that the node has followed or been"),
+    counter("committed_events", Number(|node| node.events_committed),
+        "Events that were committed while the node ran"),
+    counter("committed_bytes", Number(|node| node.bytes_committed),
+        "Size of the log entries that were committed while the node ran"),
+    counter("duplicate_events", Number(|node| node.duplicates + node.duplicate_ids),
+        "Events that the leader already had"),
+    counter("refused_events", Reasons(REFUSED_EVENTS), "Events that the leader refused"),
+    counter("refused_connections", Reasons(REFUSED_CONNECTIONS),
+        "Connections of clients and nodes that were refused or closed"),
+    counter("disk_stalls", Number(|node| node.disk_stalls),
+        "Times that the disk finished no write for election.disk_stall_limit"),
+    counter("ring_stalls", RingStalls, "Times that a queue between two threads was full"),
+    gauge("log_bytes", Number(|node| node.log_bytes), "Size of the log on disk"),
+    gauge("disk_free_bytes", Number(|node| node.disk_free_bytes),
+        "Free space on the disk of the data directory"),
+    gauge("disk_size_bytes", Number(|node| node.disk_size_bytes), "Size of the disk of the data directory"),
+    counter("repaired_entries", Number(|node| node.repaired_before_start),
+        "Damaged log entries that were replaced with copies from other nodes"),
+    histogram("publish_duration_seconds", Histogram(histogram_names::ALL_STAGES),
+        "Time from reading an event to its acknowledgement, at the leader"),
+    histogram("publish_stage_duration_seconds", StageHistograms, "The same for each stage"),
+    histogram("disk_flush_duration_seconds", Histogram(histogram_names::DISK_FLUSH),
+        "Time to flush the log to the disk"),
+    histogram("peer_round_trip_seconds", PeerHistograms(histogram_names::PEER_ROUND_TRIP),
+        "Time from a heartbeat to its reply, at the leader"),
+    gauge("peer_connected", Peers(|peer| peer.is_connected.into()),
+        "1 if the node is connected to the peer, and the peer answers"),
+    gauge("peer_lag_entries", Peers(|peer| peer.lag_entries as f64),
+        "Log entries that the peer has not stored yet, at the leader. 0 while the peer is not connected"),
+    gauge("peer_clock_offset_seconds", Peers(|peer| peer.clock_offset_us.unwrap_or(0) as f64 / 1e6),
+        "By how much the clock of the peer is ahead of this node's"),
+    gauge("is_standby", Flag(|node| node.is_standby), "1 if the node is a standby node"),
+    gauge("peer_is_standby", Peers(|peer| peer.is_standby.into()), "1 if the peer is a standby node"),
+    gauge("standby_behind_events", Standbys(|peer| peer.events_behind as f64),
+        "Committed events that the standby node has not stored, at the leader. Missing until it has reported to this node"),
+    gauge("standby_behind_seconds", Standbys(|peer| peer.behind_us as f64 / 1e6),
+        "Time since the first of these events was written"),
+    gauge("standby_restorable", Standbys(|peer| peer.can_be_restored.into()),
+        "1 if a new cluster can be restored from the standby node, by its last report"),
+    gauge("clients", Number(|node| node.clients), "Open client connections"),
+    gauge("clients_shared_memory", Number(|node| node.clients_shared_memory),
+        "Open client connections that use shared memory"),
+    gauge("clients_previous_protocol", Number(|node| node.clients_previous_protocol),
+        "Open client connections that use the protocol of the previous release; the next release refuses them"),
+    gauge("clients_max", Number(|node| node.clients_max), "Limit of client connections"),
+    gauge("producers", Number(|node| node.producers), "Producers that the cluster remembers"),
+    gauge("ids_remembered_seconds", Fraction(|node| node.ids_remembered_ms as f64 / 1e3),
+        "How long ids last in the busiest topic without a rule: the age of the newest one that the node has forgotten; 0 if it has forgotten none since its start"),
+    gauge("ids_used_ratio", Fraction(|node| node.ids_used_percent as f64 / 100.0),
+        "Used part of the fullest space for ids: a rule's reserve, or that of all other topics; at 1, new ids are refused"),
+    counter("ids_reused", Number(|node| node.reused_ids),
+        "Events and transactions that were refused while the node led, because their ids belong to other events"),
+    counter("dead_letters", Number(|node| node.dead_letters),
+        "Events that consumers have given up while the node led"),
+    gauge("consumer_behind_seconds", Consumers(|consumer| Some(consumer.behind_ms as f64 / 1e3)),
+        "Time since the first unread event of a consumer was written, at the leader. Only consumers that are at least 10 s \
+         behind, or repeat an event: at most 100"),
+    gauge("consumer_waiting_seconds", Consumers(|consumer| consumer.waiting_ms.map(|ms| ms as f64 / 1e3)),
+        "Time since the oldest event of their own topics was written that the same consumers have not handled. 0: none waits. \
+         Missing if that is not known"),
+    gauge("consumer_attempts", Consumers(|consumer| Some(consumer.attempts.into())),
+        "How often the same consumers have failed at this event"),
+    gauge("consumer_deleted_events", Consumers(|consumer| Some(consumer.deleted_unread as f64)),
+        "Events of all topics that were deleted before the same consumers had passed them"),
+    gauge("service_condition", Number(|node| node.service_condition),
         "0: no service; 1: waits for its name; 2: loads its state; 3: runs; 4: waits for its outputs; 5: is behind; 6: lacks its \
-         state; 7: has stopped; 8: its name is refused; 9: was outvoted, and waits for a snapshot",
-        Source::Counter(names::SERVICE_CONDITION, 1.0),
-    ),
-    gauge(
-        "service_agreement",
-        "The last comparison of the states. 0: none; 1: a majority agrees; 2: the bytes differ, and there is no hash; 3: the hashes differ",
-        Source::Counter(names::SERVICE_AGREEMENT, 1.0),
-    ),
-    gauge(
-        "service_outvoted",
-        "1 if a majority has had another state than this node's service in the last ten minutes",
-        Source::Counter(names::SERVICE_WAS_OUTVOTED, 1.0),
-    ),
-    gauge(
-        "service_offset",
-        "The last event that the service has applied",
-        Source::Counter(names::SERVICE_OFFSET, 1.0),
-    ),
-    gauge(
-        "service_saved_offset",
-        "The last event in the service's saved state. The log keeps all later ones",
-        Source::Counter(names::SERVICE_SAVED_OFFSET, 1.0),
-    ),
-    in_unit(
-        BaseUnit::Bytes,
-        gauge(
-            "service_saved",
-            "Size of the service's saved state",
-            Source::Counter(names::SERVICE_SAVED_BYTES, 1.0),
-        ),
-    ),
-    gauge(
-        "tables_condition",
-        "As tercet_service_condition. 0: there was no row yet",
-        Source::Counter(names::TABLES_CONDITION, 1.0),
-    ),
-    in_unit(
-        BaseUnit::Bytes,
-        gauge("tables", "Keys, values and overhead of all rows", Source::Counter(names::TABLES_BYTES, 1.0)),
-    ),
-    in_unit(
-        BaseUnit::Bytes,
-        gauge("tables_limit", "The setting tables.bytes_max", Source::Counter(names::TABLES_BYTES_MAX, 1.0)),
-    ),
-    gauge("archive_rules", "Rules of `tercet topic keep`", Source::Counter(names::ARCHIVE_RULES, 1.0)),
-    gauge(
-        "archive_first_offset",
-        "The first offset that any rule keeps; 0 without rules",
-        Source::Counter(names::ARCHIVE_FIRST_OFFSET, 1.0),
-    ),
-    in_unit(
-        BaseUnit::Bytes,
-        gauge("archive", "Size of the archive's files", Source::Counter(names::ARCHIVE_BYTES, 1.0)),
-    ),
-    gauge(
-        "archive_missing_offsets",
-        "Offsets before the log's start that this node's archive lacks",
-        Source::Counter(names::ARCHIVE_MISSING, 1.0),
-    ),
-    gauge(
-        "timers",
-        "Delayed events that wait, and rows that will expire",
-        Source::Counter(names::TIMERS, 1.0),
-    ),
-    in_unit(
-        BaseUnit::Seconds,
-        gauge(
-            "timers_late",
-            "On the leader: for how long the next timer has been due",
-            Source::Counter(names::TIMERS_LATE_MS, 1e3),
-        ),
-    ),
+         state; 7: has stopped; 8: its name is refused; 9: was outvoted, and waits for a snapshot"),
+    gauge("service_agreement", Number(|node| node.service_agreement),
+        "The last comparison of the states. 0: none; 1: a majority agrees; 2: the bytes differ, and there is no hash; 3: the hashes differ"),
+    gauge("service_outvoted", Flag(|node| node.service_was_outvoted),
+        "1 if a majority has had another state than this node's service in the last ten minutes"),
+    gauge("service_offset", Number(|node| node.service_offset),
+        "The last event that the service has applied"),
+    gauge("service_saved_offset", Number(|node| node.service_saved_offset),
+        "The last event in the service's saved state. The log keeps all later ones"),
+    gauge("service_saved_bytes", Number(|node| node.service_saved_bytes),
+        "Size of the service's saved state"),
+    gauge("tables_condition", Number(|node| node.tables_condition),
+        "As tercet_service_condition. 0: there was no row yet"),
+    gauge("tables_bytes", Number(|node| node.tables_bytes), "Keys, values and overhead of all rows"),
+    gauge("tables_limit_bytes", Number(|node| node.tables_bytes_max), "The setting tables.bytes_max"),
+    gauge("archive_rules", Number(|node| node.archive_rules), "Rules of `tercet topic keep`"),
+    gauge("archive_first_offset", Number(|node| node.archive_first_offset),
+        "The first offset that any rule keeps; 0 without rules"),
+    gauge("archive_bytes", Number(|node| node.archive_bytes), "Size of the archive's files"),
+    gauge("archive_missing_offsets", Number(|node| node.archive_missing),
+        "Offsets before the log's start that this node's archive lacks"),
+    gauge("timers", Number(|node| node.timers), "Delayed events that wait, and rows that will expire"),
+    gauge("timers_late_seconds", Fraction(|node| node.timers_late_ms as f64 / 1e3),
+        "On the leader: for how long the next timer has been due"),
+];
+
+const REFUSED_EVENTS: &[Reason] = &[
+    Reason { name: "sequence_gap", count: |node| node.refused_gap },
+    Reason { name: "old_epoch", count: |node| node.refused_epoch },
+    Reason { name: "unknown_producer", count: |node| node.refused_producer },
+    Reason { name: "invalid", count: |node| node.refused_event },
+    Reason { name: "tables", count: |node| node.refused_rows },
+];
+
+const REFUSED_CONNECTIONS: &[Reason] = &[
+    Reason { name: "too_many", count: |node| node.too_many },
+    Reason { name: "malformed", count: |node| node.malformed },
+    Reason { name: "handshake_timeout", count: |node| node.timed_out },
+    Reason { name: "slow_reader", count: |node| node.clients_too_slow },
 ];
 
 impl Family {
     /// The name as in queries.
     #[must_use]
     pub fn full_name(&self) -> String {
-        let unit = self.unit.map_or(String::new(), |unit| format!("_{}", unit.get().as_str()));
         let suffix = match self.kind {
             MetricType::Counter => "_total",
             MetricType::Info => "_info",
             _ => "",
         };
-        format!("tercet_{}{unit}{suffix}", self.name)
+        format!("tercet_{}{suffix}", self.name)
+    }
+
+    /// The name without its unit, and the unit. The encoder joins them again, and adds a line that declares the unit.
+    fn split_unit(&self) -> (&'static str, Option<Unit>) {
+        match self.name.rsplit_once('_') {
+            Some((name, "bytes")) => (name, Some(Unit::Bytes)),
+            Some((name, "seconds")) => (name, Some(Unit::Seconds)),
+            _ => (self.name, None),
+        }
     }
 
     /// Counter, gauge or histogram.
@@ -450,11 +239,12 @@ impl Family {
     #[must_use]
     pub const fn label(&self) -> Option<&'static str> {
         match self.source {
-            Source::Version => Some("version"),
-            Source::Counters(label, _) | Source::Histograms(label, _) => Some(label),
-            Source::RingStalls => Some("ring"),
-            Source::Peers(..) | Source::Standbys(..) | Source::PeerHistograms(_) => Some("peer"),
-            Source::Consumers(_) => Some("consumer"),
+            Version => Some("version"),
+            Reasons(_) => Some("reason"),
+            StageHistograms => Some("stage"),
+            RingStalls => Some("ring"),
+            Peers(_) | Standbys(_) | PeerHistograms(_) => Some("peer"),
+            Consumers(_) => Some("consumer"),
             _ => None,
         }
     }
@@ -465,8 +255,13 @@ impl Family {
 pub fn render(monitor: &Monitor) -> String {
     let counters = monitor.counters();
     let started = monitor.started.duration_since(UNIX_EPOCH).unwrap_or_default();
+    // A removed node keeps its counters until the next start.
+    let mut peers = counters.peer_metrics();
+    peers.retain(|_, peer| peer.is_member);
     let reading = Reading {
-        counters: counters.values(),
+        node: counters.metrics(),
+        peers,
+        ring_stalls: sum_ring_stalls(&counters),
         histograms: counters.histograms(),
         consumers: counters.consumers(),
         started_s: started.as_secs_f64(),
@@ -501,12 +296,28 @@ pub(super) fn render_text(monitor: &Monitor) -> String {
     text
 }
 
+/// The name of each ring and its stalls, with those of all peers.
+fn sum_ring_stalls(counters: &Counters) -> Vec<(&'static str, u64)> {
+    let mut rings: Vec<(&'static str, u64)> = Vec::new();
+    for (CounterKey { name, .. }, stalls) in counters.values() {
+        let Some(ring) = name.strip_prefix("ring_stalls_") else { continue };
+        match rings.iter_mut().find(|(known, _)| *known == ring) {
+            Some((_, sum)) => *sum += stalls,
+            None => rings.push((ring, stalls)),
+        }
+    }
+    rings
+}
+
 type Times = Vec<BucketCount>;
 
 /// All values at the time of a request.
 #[derive(Debug)]
 struct Reading {
-    counters: Vec<(CounterKey, u64)>,
+    node: NodeMetrics,
+    /// The peers that are members now.
+    peers: BTreeMap<u16, PeerMetrics>,
+    ring_stalls: Vec<(&'static str, u64)>,
     histograms: Vec<(CounterKey, Times)>,
     consumers: Vec<ConsumerGauges>,
     started_s: f64,
@@ -514,34 +325,9 @@ struct Reading {
 }
 
 impl Reading {
-    /// 0 while the node has not started its threads.
-    fn value(&self, name: &str, instance: Option<u16>) -> u64 {
-        let found = self.counters.iter().find(|(key, _)| key.name == name && key.instance == instance);
-        found.map_or(0, |(_, value)| *value)
-    }
-
     fn times(&self, name: &str, instance: Option<u16>) -> &[BucketCount] {
         let found = self.histograms.iter().find(|(key, _)| key.name == name && key.instance == instance);
         found.map_or(&[], |(_, times)| times)
-    }
-
-    /// The ids of the peers that are members now. A removed node keeps its counters until the next start, so it is filtered out.
-    fn peers(&self) -> impl Iterator<Item = u16> {
-        let is_member = |(key, value): &&(CounterKey, u64)| key.name == "peer_is_member" && *value > 0;
-        self.counters.iter().filter(is_member).filter_map(|(key, _)| key.instance)
-    }
-
-    /// The name of each ring and its stalls, with those of all peers.
-    fn ring_stalls(&self) -> Vec<(&'static str, u64)> {
-        let mut rings: Vec<(&'static str, u64)> = Vec::new();
-        for (CounterKey { name, .. }, stalls) in &self.counters {
-            let Some(ring) = name.strip_prefix("ring_stalls_") else { continue };
-            match rings.iter_mut().find(|(known, _)| *known == ring) {
-                Some((_, sum)) => *sum += stalls,
-                None => rings.push((ring, *stalls)),
-            }
-        }
-        rings
     }
 
     fn encode_family(&self, family: &Family, mut out: MetricEncoder<'_>) -> fmt::Result {
@@ -553,42 +339,40 @@ impl Reading {
                 out.encode_gauge(&value)
             }
         };
+        let label = family.label().unwrap_or_default();
         match family.source {
-            Source::Version => out.encode_info(&[("version", env!("CARGO_PKG_VERSION"))]),
-            Source::StartTime => one(&mut out, self.started_s),
-            Source::IsReady => one(&mut out, f64::from(self.is_ready)),
-            Source::IsSet(name) => one(&mut out, f64::from(self.value(name, None) > 0)),
-            Source::Counter(name, per_unit) => one(&mut out, self.value(name, None) as f64 / per_unit),
-            Source::Sum(names) => one(&mut out, names.iter().map(|name| self.value(name, None) as f64).sum()),
-            Source::Counters(label, values) => values.iter().try_for_each(|Series { value, name }| {
-                one(&mut out.encode_family(&[(label, *value)])?, self.value(name, None) as f64)
+            Version => out.encode_info(&[(label, env!("CARGO_PKG_VERSION"))]),
+            StartTime => one(&mut out, self.started_s),
+            IsReady => one(&mut out, self.is_ready.into()),
+            Flag(read) => one(&mut out, read(&self.node).into()),
+            Number(read) => one(&mut out, read(&self.node) as f64),
+            Fraction(read) => one(&mut out, read(&self.node)),
+            Reasons(reasons) => reasons.iter().try_for_each(|Reason { name, count }| {
+                one(&mut out.encode_family(&[(label, *name)])?, count(&self.node) as f64)
             }),
-            Source::RingStalls => self.ring_stalls().into_iter().try_for_each(|(ring, stalls)| {
-                one(&mut out.encode_family(&[("ring", ring)])?, stalls as f64)
+            RingStalls => self.ring_stalls.iter().try_for_each(|(ring, stalls)| {
+                one(&mut out.encode_family(&[(label, *ring)])?, *stalls as f64)
             }),
-            Source::Peers(name, per_unit) | Source::Standbys(name, per_unit) => {
-                let is_for_all = matches!(family.source, Source::Peers(..));
-                let has_value =
-                    |peer: &u16| is_for_all || self.value(names::STANDBY_IS_KNOWN, Some(*peer)) > 0;
-                self.peers().filter(has_value).try_for_each(|peer| {
-                    // A counter stores a negative value, such as a clock offset, in two's complement.
-                    let value = self.value(name, Some(peer)) as i64 as f64 / per_unit;
-                    let label = [("peer", peer.to_string())];
-                    one(&mut out.encode_family(&label)?, value)
+            Peers(read) => self
+                .peers
+                .iter()
+                .try_for_each(|(id, peer)| one(&mut out.encode_family(&[(label, *id)])?, read(peer))),
+            Standbys(read) => {
+                let mut known = self.peers.iter().filter(|(_, peer)| peer.is_standby_known);
+                known.try_for_each(|(id, peer)| one(&mut out.encode_family(&[(label, *id)])?, read(peer)))
+            }
+            Consumers(read) => self.consumers.iter().try_for_each(|consumer| {
+                let Some(value) = read(consumer) else { return Ok(()) };
+                one(&mut out.encode_family(&[(label, consumer.name.as_str())])?, value)
+            }),
+            Histogram(name) => encode_times(&mut out, self.times(name, None)),
+            StageHistograms => {
+                STAGES.into_iter().zip(histogram_names::STAGES).try_for_each(|(stage, name)| {
+                    encode_times(&mut out.encode_family(&[(label, stage)])?, self.times(name, None))
                 })
             }
-            Source::Consumers(value) => self.consumers.iter().try_for_each(|consumer| {
-                let Some(value) = value(consumer) else { return Ok(()) };
-                one(&mut out.encode_family(&[("consumer", consumer.name.as_str())])?, value)
-            }),
-            Source::Histogram(name) => encode_times(&mut out, self.times(name, None)),
-            Source::Histograms(label, values) => values.iter().try_for_each(|Series { value, name }| {
-                encode_times(&mut out.encode_family(&[(label, *value)])?, self.times(name, None))
-            }),
-            Source::PeerHistograms(name) => self.peers().try_for_each(|peer| {
-                let label = [("peer", peer.to_string())];
-                let mut out = out.encode_family(&label)?;
-                encode_times(&mut out, self.times(name, Some(peer)))
+            PeerHistograms(name) => self.peers.keys().try_for_each(|id| {
+                encode_times(&mut out.encode_family(&[(label, *id)])?, self.times(name, Some(*id)))
             }),
         }
     }
@@ -597,9 +381,9 @@ impl Reading {
 impl Collector for Reading {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         FAMILIES.iter().try_for_each(|family| {
-            let Family { name, help, kind, .. } = family;
-            let unit = family.unit.map(BaseUnit::get);
-            self.encode_family(family, encoder.encode_descriptor(name, help, unit.as_ref(), *kind)?)
+            let (name, unit) = family.split_unit();
+            let out = encoder.encode_descriptor(name, family.help, unit.as_ref(), family.kind)?;
+            self.encode_family(family, out)
         })
     }
 }
@@ -677,6 +461,8 @@ mod tests {
         let text = render(&monitor);
         for line in [
             "tercet_peer_clock_offset_seconds{peer=\"2\"} -1.5\n",
+            "# UNIT tercet_peer_clock_offset_seconds seconds\n",
+            "# UNIT tercet_committed_bytes bytes\n",
             "tercet_ring_stalls_total{ring=\"replies\"} 8.0\n",
             "tercet_disk_flush_duration_seconds_bucket{le=\"0.00005\"} 0\n",
             "tercet_disk_flush_duration_seconds_bucket{le=\"0.0001\"} 2\n",

@@ -11,9 +11,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::agent::counters::HostCounters;
 use crate::base::ids::GroupId;
 use crate::log::layout::{IDENTITY_NAME, group_dir};
-use crate::metrics::{Counter, Counters, names};
+use crate::metrics::Counters;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A large directory is measured less often, so that this takes at most a thousandth of the time.
@@ -39,16 +40,9 @@ struct Totals {
 pub struct HostGauges {
     data_dir: PathBuf,
     registry: Counters,
-    disk_free_bytes: Counter,
-    disk_size_bytes: Counter,
-    /// The size of the segments, the archive, and all files beside them.
-    data_bytes: Counter,
+    counters: HostCounters,
     /// When the files are measured next.
     data_due: Instant,
-    /// The mean time of recent flushes. It includes votes, because they are flushed also without a leader. 0: there was no flush.
-    flush_mean_us: Counter,
-    /// Client connections refused in the last seconds.
-    refused_lately: Counter,
     sampled: Option<Instant>,
     /// The data directory was deleted, moved or unmounted. The node could write on, but no later start would find its events.
     pub has_lost_directory: bool,
@@ -71,17 +65,14 @@ fn sum_files(dir: &Path, depth: u32) -> u64 {
 
 impl HostGauges {
     /// `repaired` entries were damaged, and replaced since the process started.
-    pub fn new(counters: &Counters, data_dir: &Path, repaired: u64) -> Self {
-        counters.register(names::REPAIRED_BEFORE_START).set(repaired);
+    pub fn new(registry: &Counters, data_dir: &Path, repaired: u64) -> Self {
+        let counters = HostCounters::new(registry);
+        counters.repaired_before_start.set(repaired);
         Self {
             data_dir: data_dir.to_owned(),
-            registry: counters.clone(),
-            disk_free_bytes: counters.register(names::DISK_FREE_BYTES),
-            disk_size_bytes: counters.register(names::DISK_SIZE_BYTES),
-            data_bytes: counters.register("data_bytes"),
+            registry: registry.clone(),
+            counters,
             data_due: Instant::now(),
-            flush_mean_us: counters.register(names::FLUSH_MEAN_US),
-            refused_lately: counters.register(names::REFUSED_LATELY),
             sampled: None,
             has_lost_directory: false,
             updates: 0,
@@ -95,7 +86,7 @@ impl HostGauges {
         if self.sampled.is_some_and(|at| at.elapsed() < SAMPLE_INTERVAL) {
             return;
         }
-        let updates = self.registry.value("gauge_updates").unwrap_or(0);
+        let updates = self.registry.metrics().gauge_updates;
         self.silent_samples = if updates == self.updates { self.silent_samples + 1 } else { 0 };
         self.updates = updates;
         if self.silent_samples > 0 {
@@ -104,26 +95,26 @@ impl HostGauges {
         self.sampled = Some(Instant::now());
 
         if let Ok(disk) = rustix::fs::statvfs(&self.data_dir) {
-            self.disk_free_bytes.set(disk.f_bavail * disk.f_frsize);
-            self.disk_size_bytes.set(disk.f_blocks * disk.f_frsize);
+            self.counters.disk_free_bytes.set(disk.f_bavail * disk.f_frsize);
+            self.counters.disk_size_bytes.set(disk.f_blocks * disk.f_frsize);
         }
         let started = Instant::now();
         if started >= self.data_due {
-            self.data_bytes.set(sum_files(&group_dir(&self.data_dir, GroupId(0)), 1));
+            self.counters.data_bytes.set(sum_files(&group_dir(&self.data_dir, GroupId(0)), 1));
             self.data_due = started + DATA_INTERVAL.max(started.elapsed() * 1000);
         }
         let identity = std::fs::symlink_metadata(self.data_dir.join(IDENTITY_NAME));
         self.has_lost_directory = identity.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
 
-        let value = |name: &'static str| self.registry.value(name).unwrap_or(0);
+        let metrics = self.registry.metrics();
         let totals = Totals {
-            flushes: value("log_writer_flushes") + value("log_writer_hard_state_writes"),
-            flush_us: value("log_writer_flush_us") + value("log_writer_hard_state_us"),
-            refused: value("conductor_too_many"),
+            flushes: metrics.flushes + metrics.hard_state_writes,
+            flush_us: metrics.flush_us + metrics.hard_state_us,
+            refused: metrics.too_many,
         };
         let lately = self.add_totals(totals);
-        self.flush_mean_us.set(lately.flush_us.checked_div(lately.flushes).unwrap_or(0));
-        self.refused_lately.set(lately.refused);
+        self.counters.flush_mean_us.set(lately.flush_us.checked_div(lately.flushes).unwrap_or(0));
+        self.counters.refused_lately.set(lately.refused);
     }
 
     /// Whether the batcher's thread does nothing although it was woken again and again.

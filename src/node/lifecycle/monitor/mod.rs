@@ -19,7 +19,7 @@ pub(super) use self::host::HostGauges;
 pub(super) use self::http::start as start_http;
 use crate::base::tls::ClientRefusal;
 use crate::base::units::counted;
-use crate::metrics::{Counters, names};
+use crate::metrics::Counters;
 
 /// A node can be without a leader for this long and still be ready. An election takes much less.
 const LEADERLESS_MS_MAX: u64 = 5_000;
@@ -92,8 +92,8 @@ impl Monitor {
     /// Whether the node leads, and its term. `None` before it has started.
     #[must_use]
     pub fn leadership(&self) -> Option<RaftStatus> {
-        let counters = self.counters();
-        Some(RaftStatus { is_leader: counters.value("is_leader")? > 0, term: counters.value("term")? })
+        let metrics = self.counters().metrics();
+        Some(RaftStatus { is_leader: metrics.is_leader, term: metrics.term? })
     }
 
     pub(super) fn counters(&self) -> Counters {
@@ -104,10 +104,10 @@ impl Monitor {
     /// Problems of other nodes don't count.
     pub(super) fn check_ready(&self) -> Result<(), String> {
         let State { phase, counters } = self.state.lock().clone();
-        let value = |name| counters.value(name).unwrap_or(0);
+        let metrics = counters.metrics();
         // The refusal comes first, because an invalid certificate can be the reason why there is no leader.
         if phase == Phase::Running
-            && let Some(refusal) = ClientRefusal::from_code(value(names::CLIENT_REFUSAL))
+            && let Some(refusal) = ClientRefusal::from_code(metrics.client_refusal)
         {
             return Err(format!("refuses new clients: {refusal}"));
         }
@@ -116,30 +116,30 @@ impl Monitor {
             Phase::DiskFull => "disk full; the node starts again when there is space".to_owned(),
             Phase::Stopping => "shutting down".to_owned(),
             Phase::Repairing => "repairing damaged log entries".to_owned(),
-            Phase::Running if value("batcher_rolled_back") + value("batcher_refused_by") > 0 => {
+            Phase::Running if metrics.is_rolled_back || metrics.refused_by > 0 => {
                 "excluded from the cluster; `tercet status` says why".to_owned()
             }
-            Phase::Running if value("batcher_other_cluster") > 0 => {
+            Phase::Running if metrics.other_cluster > 0 => {
                 "belongs to another cluster than its other nodes; `tercet status` says what to do".to_owned()
             }
-            Phase::Running if value("batcher_voters_unmet") > 0 => {
+            Phase::Running if metrics.voters_unmet > 0 => {
                 "waiting for the other nodes of a new cluster".to_owned()
             }
-            Phase::Running if value("is_disk_stalled") > 0 => "the disk accepts no writes".to_owned(),
-            Phase::Running if value("leaderless_ms") >= LEADERLESS_MS_MAX => {
-                format!("no leader for {} s", value("leaderless_ms") / 1_000)
+            Phase::Running if metrics.is_disk_stalled => "the disk accepts no writes".to_owned(),
+            Phase::Running if metrics.leaderless_ms >= LEADERLESS_MS_MAX => {
+                format!("no leader for {} s", metrics.leaderless_ms / 1_000)
             }
-            Phase::Running if value("is_caught_up") == 0 => match value("missing_entries") {
+            Phase::Running if !metrics.is_caught_up => match metrics.missing_entries {
                 0 => "waiting for a leader".to_owned(),
                 missing => {
                     format!("catching up: {} missing", counted(missing, "entry is", "entries are"))
                 }
             },
-            Phase::Running if value(names::TABLES_IS_STARTING) > 0 => {
-                format!("the tables are starting: they have applied offset {}", value(names::TABLES_OFFSET))
+            Phase::Running if metrics.tables_is_starting => {
+                format!("the tables are starting: they have applied offset {}", metrics.tables_offset)
             }
-            Phase::Running if value(names::SERVICE_IS_STARTING) > 0 => {
-                format!("the service is starting: it has applied offset {}", value(names::SERVICE_OFFSET))
+            Phase::Running if metrics.service_is_starting => {
+                format!("the service is starting: it has applied offset {}", metrics.service_offset)
             }
             Phase::Running => return Ok(()),
         };
@@ -150,7 +150,7 @@ impl Monitor {
 #[cfg(test)]
 mod tests {
     use super::{Monitor, Phase};
-    use crate::metrics::{Counters, names};
+    use crate::metrics::Counters;
 
     #[test]
     fn node_is_ready_once_it_has_caught_up() {
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(monitor.check_ready(), Ok(()), "an election is under way");
         leaderless.set(5_000);
         assert_eq!(monitor.check_ready(), Err("no leader for 5 s".to_owned()));
-        counters.register(names::CLIENT_REFUSAL).set(1);
+        counters.register("client_refusal").set(1);
         let refusal = "refuses new clients: its certificate is not valid now";
         assert_eq!(monitor.check_ready(), Err(refusal.to_owned()), "it can be why there is no leader");
         monitor.set_stopping();

@@ -19,7 +19,6 @@ use tercet::entry::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN};
 use tercet::host::comparison::Comparison;
 use tercet::lifecycle::GROUP;
 use tercet::log::{self, LogOptions};
-use tercet::metrics::names;
 use tercet::{Cluster as Client, Event, StartAt};
 
 use crate::harness::cluster::{Cluster, Plan, TIMEOUT};
@@ -174,7 +173,7 @@ impl Operator<'_> {
             let version = if ids.last() == Some(id) { last_version } else { CLUSTER_VERSION_MIN };
             self.cluster.until(&format!("all nodes have cluster version {version}"), TIMEOUT, |cluster| {
                 let counters = cluster.statuses(&ids)?.into_iter().flat_map(|status| status.counters);
-                let versions = counters.filter(|(name, _)| name == names::CLUSTER_VERSION);
+                let versions = counters.filter(|(name, _)| name == "cluster_version");
                 Ok((versions.filter(|(_, value)| *value == u64::from(version)).count() == ids.len())
                     .then_some(()))
             })?;

@@ -22,7 +22,6 @@ use tercet::entry::FOREVER_NS;
 use tercet::log::StoredHardState;
 use tercet::log::hard_state::HardStateFile;
 use tercet::log::layout::{HARD_STATE_NAME, group_dir};
-use tercet::metrics::names;
 use tercet::protocol::archive::ArchiveChange;
 
 pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
@@ -310,7 +309,7 @@ fn erase_at_full_follower(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.nodes[follower].disk.set_capacity(0);
     cluster.reach("a full log", |cluster| {
         let running = cluster.nodes[follower].running.as_ref();
-        running.is_some_and(|it| it.counters.value(names::LOG_IS_WAITING) == Some(1))
+        running.is_some_and(|it| it.counters.value("log_writer_is_waiting") == Some(1))
     })?;
     let erase = Job::ChangeArchive(ArchiveChange::Erase { topic_crc: 1, selector: [2, 3] });
     cluster.repeat_job("an erasure", erase, |cluster, _| !cluster.archives.rules.erasures.is_empty())?;

@@ -11,7 +11,6 @@ use super::workload::Publisher;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::NodeId;
 use tercet::base::prng::Prng;
-use tercet::metrics::names;
 use tercet::raft::Raft;
 
 const STAY_OUT: &str = "copies displace no node";
@@ -157,7 +156,7 @@ fn run_staging(cluster: &mut Cluster) -> Result<(), Violation> {
 }
 
 fn knows_that_it_is_a_copy(copy: &SimNode) -> bool {
-    copy.running.as_ref().is_some_and(|running| running.counters.value(names::IS_COPY) == Some(1))
+    copy.running.as_ref().is_some_and(|running| running.counters.value("batcher_is_copy") == Some(1))
 }
 
 impl Cluster {

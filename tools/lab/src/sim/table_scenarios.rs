@@ -10,7 +10,6 @@ use super::workload::Publisher;
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::service::ServiceKind::Tables;
-use tercet::metrics::names;
 
 pub(super) const FULL_TABLES: Profile = Profile {
     name: "full-tables",
@@ -105,8 +104,8 @@ impl Cluster {
         // The supervisor of a real node measures these.
         let nodes = self.nodes.iter().flat_map(|node| &node.running);
         let free = Vec::from_iter(nodes.map(|node| {
-            node.counters.register(names::DISK_SIZE_BYTES).set(1 << 30);
-            node.counters.register(names::DISK_FREE_BYTES)
+            node.counters.register("disk_size_bytes").set(1 << 30);
+            node.counters.register("disk_free_bytes")
         }));
         free.iter().skip(1).for_each(|free| free.set(2 * OCCUPIED_BYTES));
         self.set_errand(Some(Errand::Occupy));

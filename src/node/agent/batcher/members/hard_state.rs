@@ -87,7 +87,7 @@ impl HardStateWriter {
 impl Members {
     /// The core has changed its term, vote or unconfirmed tail.
     pub fn write_core_state(&mut self, version: u64, state: &HardState, cx: &mut Context) {
-        cx.counters.in_doubt.set(u64::from(state.unconfirmed_tail.is_some()));
+        cx.counters.is_recovering.set(u64::from(state.unconfirmed_tail.is_some()));
         let stored = &mut self.hard_state.stored;
         if stored.unconfirmed_tail.is_some() && state.unconfirmed_tail.is_none() {
             tracing::info!(
@@ -191,7 +191,7 @@ impl Members {
 
 /// From now on this node does not vote, lead or acknowledge.
 pub fn halt_core(cx: &mut Context) {
-    cx.counters.rolled_back.set(1);
+    cx.counters.is_rolled_back.set(1);
     // The log has not failed. But this call halts the Raft core for good, which a rolled-back node needs too.
     cx.raft.log_failed();
 }

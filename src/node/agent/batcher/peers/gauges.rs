@@ -5,8 +5,9 @@
 
 use std::collections::VecDeque;
 
+use crate::agent::counters::PeerCounters;
 use crate::base::ids::NodeId;
-use crate::metrics::{Counter, Counters, Histogram, names};
+use crate::metrics::{Counters, Histogram, histogram_names};
 
 /// The clock offset is the highest of this many samples, so that one delayed message doesn't distort it.
 const CLOCK_SAMPLES: usize = 3;
@@ -14,14 +15,7 @@ const CLOCK_SAMPLES: usize = 3;
 /// What this node knows of a peer.
 #[derive(Debug)]
 pub struct PeerGauges {
-    pub is_member: Counter,
-    pub is_connected: Counter,
-    /// The [`DialError::code`] of the last dial, or 0.
-    pub dial_error: Counter,
-    /// As leader: entries that are not stable on the peer.
-    pub lag_entries: Counter,
-    /// By how much the peer's wall clock is ahead of this node's. A signed number.
-    pub clock_offset_us: Counter,
+    pub counters: PeerCounters,
     /// As leader: from a heartbeat to its reply.
     pub round_trip: Histogram,
     /// The latest offsets, the newest last.
@@ -30,14 +24,9 @@ pub struct PeerGauges {
 
 impl PeerGauges {
     pub fn new(counters: &Counters, peer: NodeId) -> Self {
-        let register = |name| counters.register_instance(name, peer.0);
         Self {
-            is_member: register(names::PEER_IS_MEMBER),
-            is_connected: register(names::PEER_IS_CONNECTED),
-            dial_error: register(names::PEER_DIAL_ERROR),
-            lag_entries: register(names::PEER_LAG_ENTRIES),
-            clock_offset_us: register(names::PEER_CLOCK_OFFSET_US),
-            round_trip: counters.register_histogram_instance("peer_round_trip", peer.0),
+            counters: PeerCounters::new(counters, peer.0),
+            round_trip: counters.register_histogram_instance(histogram_names::PEER_ROUND_TRIP, peer.0),
             clock_offsets_us: VecDeque::new(),
         }
     }
@@ -50,6 +39,6 @@ impl PeerGauges {
             self.clock_offsets_us.pop_front();
         }
         let offset_us = self.clock_offsets_us.iter().copied().max().unwrap_or(0);
-        self.clock_offset_us.set(offset_us as u64);
+        self.counters.clock_offset_us.set(offset_us as u64);
     }
 }

@@ -44,6 +44,7 @@ use super::members::Members;
 use super::peers::{PeerService, Peers};
 use super::retention::Boundaries;
 use crate::agent::connections::access::LimitedClient;
+use crate::agent::counters::{ProgramCounters, TablesCounters};
 use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{LocalParts, Question, ServiceLimits};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
@@ -51,7 +52,7 @@ use crate::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
 use crate::base::service::{ServiceCondition, ServiceKind};
 use crate::base::status::{StatusText, TextKind};
 use crate::entry::{Comparison, Entry, EntryKind, StatePart};
-use crate::metrics::{Counter, Counters, names};
+use crate::metrics::{Counter, Counters};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::{Producers, StoredService};
@@ -95,31 +96,36 @@ struct ServiceCounters {
 
 impl ServiceCounters {
     fn new(kind: ServiceKind, counters: &Counters) -> Self {
-        // Each counter has one name for a program's service, and one for the tables. An empty name hides the counter.
-        let add = |names: [&'static str; 2]| match names[kind as usize] {
-            "" => Counter::detached(),
-            name => counters.register(name),
+        // Both kinds run the same code, but each shows only the counters of its own group.
+        let hidden = Counters::new();
+        let (program, tables) = match kind {
+            ServiceKind::Program => (ProgramCounters::new(counters), TablesCounters::new(&hidden)),
+            ServiceKind::Tables => (ProgramCounters::new(&hidden), TablesCounters::new(counters)),
+        };
+        let choose = |of_program, of_tables| match kind {
+            ServiceKind::Program => of_program,
+            ServiceKind::Tables => of_tables,
         };
         Self {
-            condition: add([names::SERVICE_CONDITION, names::TABLES_CONDITION]),
-            offset: add([names::SERVICE_OFFSET, names::TABLES_OFFSET]),
-            is_starting: add([names::SERVICE_IS_STARTING, names::TABLES_IS_STARTING]),
-            saved_at: add([names::SERVICE_SAVED_AT, ""]),
-            saved_offset: add([names::SERVICE_SAVED_OFFSET, names::TABLES_SAVED_OFFSET]),
-            saved_bytes: add([names::SERVICE_SAVED_BYTES, "tables_saved_bytes"]),
-            has_later_state: add([names::SERVICE_HAS_LATER_STATE, ""]),
-            saving_ms: add([names::SERVICE_SAVING_MS, "tables_saving_ms"]),
-            outputs_waiting_ms: add([names::SERVICE_OUTPUTS_WAITING_MS, ""]),
-            states_saved: add(["service_states_saved", "tables_states_saved"]),
-            parts_sent_again: add(["service_parts_sent_again", "tables_parts_sent_again"]),
-            transfers: add(["service_transfers", "tables_transfers"]),
-            agreement: add([names::SERVICE_AGREEMENT, ""]),
-            was_outvoted: add([names::SERVICE_WAS_OUTVOTED, ""]),
-            comparisons: add(["service_comparisons", ""]),
-            rows: add(["", names::TABLES_ROWS]),
-            bytes: add(["", names::TABLES_BYTES]),
-            bytes_max: add(["", names::TABLES_BYTES_MAX]),
-            timers: add(["", names::TIMERS]),
+            condition: choose(program.service_condition, tables.tables_condition),
+            offset: choose(program.service_offset, tables.tables_offset),
+            is_starting: choose(program.service_is_starting, tables.tables_is_starting),
+            saved_at: program.service_saved_at,
+            saved_offset: choose(program.service_saved_offset, tables.tables_saved_offset),
+            saved_bytes: choose(program.service_saved_bytes, tables.tables_saved_bytes),
+            has_later_state: program.service_has_later_state,
+            saving_ms: choose(program.service_saving_ms, tables.tables_saving_ms),
+            outputs_waiting_ms: program.service_outputs_waiting_ms,
+            states_saved: choose(program.service_states_saved, tables.tables_states_saved),
+            parts_sent_again: choose(program.service_parts_sent_again, tables.tables_parts_sent_again),
+            transfers: choose(program.service_transfers, tables.tables_transfers),
+            agreement: program.service_agreement,
+            was_outvoted: program.service_was_outvoted,
+            comparisons: program.service_comparisons,
+            rows: tables.tables_rows,
+            bytes: tables.tables_bytes,
+            bytes_max: tables.tables_bytes_max,
+            timers: tables.timers,
         }
     }
 }

@@ -6,11 +6,12 @@
 use super::lag::View;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peer;
-use crate::agent::counter_set::counter_set;
+use crate::agent::counters::GaugeCounters;
 use crate::agent::rings::commands::DialError;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Term};
-use crate::metrics::{ConsumerGauges, Counters, names};
+use crate::base::status::NodeMetrics;
+use crate::metrics::{ConsumerGauges, Counters};
 use crate::protocol::peer::DiskSpace;
 use crate::raft::Message;
 
@@ -27,46 +28,6 @@ const SILENCE_NS_MAX: u64 = 3 * CLOCK_EVERY_NS;
 const CONSUMERS_PER_S: u64 = 10;
 /// From this many attempts on, a consumer fails again and again.
 const FAILING_ATTEMPTS: u32 = 3;
-counter_set!(GaugeCounters {
-    term = "term",
-    // 0 while there is no leader.
-    leader_id = "leader_id",
-    is_leader = "is_leader",
-    leaderless_ms = "leaderless_ms",
-    // The election timeout, without jitter.
-    election_timeout_us = names::ELECTION_TIMEOUT_US,
-    commit_index = "commit_index",
-    // Committed entries that this node lacks, as far as its leader has told.
-    missing_entries = names::MISSING_ENTRIES,
-    is_caught_up = "is_caught_up",
-    // 1 while the disk finishes no writes, or refuses them.
-    is_disk_stalled = names::IS_DISK_STALLED,
-    producers = names::PRODUCERS,
-    producers_active = names::PRODUCERS_ACTIVE,
-    // Those that are deleted when a new name needs their place: active ones, and expired ones.
-    producers_unused = names::PRODUCERS_UNUSED,
-    producers_unneeded = names::PRODUCERS_UNNEEDED,
-    producers_max = names::PRODUCERS_MAX,
-    // 0: no limit.
-    producers_names_max = names::PRODUCERS_NAMES_MAX,
-    // Remembered ids of events, and the age of the newest one that this process has forgotten, or 0.
-    ids = names::IDS,
-    ids_max = names::IDS_MAX,
-    ids_remembered_ms = names::IDS_REMEMBERED_MS,
-    // Of the fullest reserve, or of the space for the topics without a rule.
-    ids_used_percent = names::IDS_USED_PERCENT,
-    clients = names::CLIENTS,
-    clients_previous_protocol = names::CLIENTS_PREVIOUS_PROTOCOL,
-    clients_shared_memory = names::CLIENTS_SHARED_MEMORY,
-    // As leader: the longest time behind and the most attempts of a consumer.
-    consumer_behind_ms = names::CONSUMER_BEHIND_MS,
-    consumer_attempts = names::CONSUMER_ATTEMPTS,
-    // As leader: consumers that fail again and again, or whose unread events were deleted. Those in the metrics count.
-    consumers_failing = names::CONSUMERS_FAILING,
-    consumers_deleted_unread = names::CONSUMERS_DELETED_UNREAD,
-    // How often the gauges were updated: a sign of life.
-    updates = "gauge_updates",
-});
 
 #[derive(Clone, Copy, Debug)]
 struct SentHeartbeat {
@@ -204,7 +165,7 @@ impl Gauges {
         counters.clients.set(view.cx.rings.clients.open() as u64);
         counters.clients_previous_protocol.set(view.cx.rings.clients.with_previous_protocol() as u64);
         counters.clients_shared_memory.set(view.cx.rings.clients.in_shared_memory() as u64);
-        counters.updates.increment();
+        counters.gauge_updates.increment();
         self.update_ids(view);
         view.peers.iter().for_each(|peer| update_peer_gauges(peer, view));
     }
@@ -223,24 +184,25 @@ impl Gauges {
 fn update_peer_gauges(peer: &Peer, view: &View<'_>) {
     let Peer { gauges, last_message_ns, linked_ns, dial_error, .. } = peer;
     let id = peer.id();
-    gauges.is_member.set(view.cx.raft.membership().contains(id).into());
-    gauges.dial_error.set(dial_error.map_or(0, DialError::code));
+    let counters = &gauges.counters;
+    counters.is_member.set(view.cx.raft.membership().contains(id).into());
+    counters.dial_error.set(dial_error.map_or(0, DialError::code));
     let silent_ns = view.cx.now_ns.saturating_sub(*last_message_ns.max(linked_ns));
     let is_connected = view.members.is_linked(peer) && silent_ns < SILENCE_NS_MAX;
-    gauges.is_connected.set(is_connected.into());
+    counters.is_connected.set(is_connected.into());
     // Until a peer answers a new leader, nobody knows what it has.
     let progress = view.cx.raft.progress(id).filter(|peer| is_connected && peer.matched() > LogIndex::ZERO);
     let lag = progress.map_or(0, |progress| view.cx.log.last().index.0.saturating_sub(progress.stable().0));
-    gauges.lag_entries.set(lag);
+    counters.lag_entries.set(lag);
 }
 
 /// Reads the free space from the counters, in whole segments. The supervisor measures the disk, because that call can hang.
 pub fn read_disk_space(counters: &Counters) -> Option<DiskSpace> {
-    counters.value(names::DISK_SIZE_BYTES).filter(|bytes| *bytes > 0)?;
-    let segment_bytes = counters.value(names::SEGMENT_BYTES)?;
-    let new = counters.value(names::DISK_FREE_BYTES)?.checked_div(segment_bytes)?;
-    Some(DiskSpace {
-        free_bytes: (new + counters.value(names::SPARE_SEGMENTS)?) * segment_bytes,
-        segment_bytes,
-    })
+    let NodeMetrics { disk_size_bytes, disk_free_bytes, segment_bytes, spare_segments, .. } =
+        counters.metrics();
+    if disk_size_bytes == 0 {
+        return None;
+    }
+    let new_segments = disk_free_bytes.checked_div(segment_bytes)?;
+    Some(DiskSpace { free_bytes: (new_segments + spare_segments) * segment_bytes, segment_bytes })
 }
