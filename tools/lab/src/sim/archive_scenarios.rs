@@ -8,7 +8,7 @@ use super::net::Host;
 use super::node::{Crash, DATA_DIR, SimNode};
 use super::plan::{Feature, Plan};
 use super::profile::Profile;
-use super::program::{Kind, Program};
+use super::program::{Kind, Program, loss};
 use super::report::Violation;
 use super::scenarios::{commit_index, count_members, last_index};
 use super::standby::keep_little;
@@ -143,6 +143,18 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         reaches: &[rare::ARCHIVED_EVENTS_LOST],
         ..Profile::PLAIN
     },
+    Profile {
+        name: "readers-at-loss",
+        about: "the only voter loses events that running readers have got, and the operator accepts that",
+        adjust: |plan| {
+            plan.shape.nodes = 1;
+            plan.shape.founders = 1;
+            plan.publishers.truncate(2);
+        },
+        script: Some(lose_read_events),
+        reaches: &[rare::READERS_NOTICED_LOSS],
+        ..Profile::PLAIN
+    },
 ];
 
 const CHECKER: Host = 870;
@@ -204,11 +216,15 @@ impl Cluster {
         self.reach_leader()
     }
 
+    fn add_checker(&mut self, kind: Kind) {
+        let prng = Prng::new(self.world.borrow().trace());
+        self.programs.push(Program::new((kind, CHECKER), self.shape.nodes, (&self.world, CHECKER), prng));
+    }
+
     /// Runs a program until it has checked its promise this often.
     fn run_checks(&mut self, kind: Kind, count: u64, state: &'static str) -> Result<(), Violation> {
         self.reach_leader()?;
-        let prng = Prng::new(self.world.borrow().trace());
-        self.programs.push(Program::new((kind, CHECKER), self.shape.nodes, (&self.world, CHECKER), prng));
+        self.add_checker(kind);
         let is_done =
             |cluster: &Self| cluster.programs.iter().any(|program| program.record().checks >= count);
         self.advance(self.now_ns() + 10 * PATIENCE_NS, is_done)?;
@@ -437,6 +453,41 @@ fn lose_archived_events(cluster: &mut Cluster, loss: Loss) -> Result<(), Violati
     cluster.unchecked = None;
     cluster.subscribers.extend(far_subscriber);
     cluster.coverage.count(rare::ARCHIVED_EVENTS_LOST);
+    Ok(())
+}
+
+fn lose_read_events(cluster: &mut Cluster) -> Result<(), Violation> {
+    const VOTER: usize = 0;
+    let is_at = |step: u64| {
+        move |cluster: &Cluster| cluster.programs.last().is_some_and(|it| it.record().checks == step)
+    };
+    let is_quiet = |cluster: &Cluster| {
+        cluster.publishers.iter().all(Publisher::is_done)
+            && commit_index(cluster, VOTER) == last_index(cluster, VOTER)
+    };
+    cluster.reach_leader()?;
+    cluster.run_for(200 * NS_PER_MS)?;
+    cluster.publishers.iter_mut().for_each(Publisher::stop_new_events);
+    cluster.reach("a quiet log", is_quiet)?;
+    cluster.add_checker(Kind::LossReader);
+    cluster.reach("open readers", |cluster| is_at(loss::HAS_OPENED)(cluster) && is_quiet(cluster))?;
+    let before_loss = cluster.nodes[VOTER].disk.snapshot(0);
+    let chain = cluster.nodes[VOTER].serving().map_or(0, |it| it.batcher.applied().chain);
+
+    cluster.publishers[1].resume();
+    cluster.reach("read events that will be lost", is_at(loss::HAS_READ))?;
+    cluster.nodes[VOTER].crash(Crash::Killed);
+    before_loss.kill();
+    cluster.nodes[VOTER].disk = before_loss;
+    accept_rollback(&mut cluster.nodes[VOTER]);
+    cluster.nodes[VOTER].restart_at_ns = Some(cluster.now_ns());
+    cluster.publishers.pop();
+    cluster.publishers[0].resume();
+    cluster.subscribers.iter().for_each(|subscriber| subscriber.record_mut().last_read = Offset::ZERO);
+    cluster.subscribers.iter().for_each(Program::crash);
+    cluster.begin_invariants_after(VOTER, chain)?;
+    cluster.reach("readers that have ended", is_at(loss::HAS_CHECKED))?;
+    cluster.coverage.count(rare::READERS_NOTICED_LOSS);
     Ok(())
 }
 

@@ -81,6 +81,7 @@ pub const CLOCK_STEP_FOUND: &str = "clock_step_found";
 pub const TRIMMED_BEFORE_ARCHIVE_STEP: &str = "trimmed_before_archive_step";
 pub const QUIET_LOG_TRIMMED: &str = "quiet_log_trimmed";
 pub const ARCHIVED_EVENTS_LOST: &str = "archived_events_lost";
+pub const READERS_NOTICED_LOSS: &str = "readers_noticed_loss";
 
 /// All states that must occur with the default profile. One row of recovery's table is left out: `row_durable_no_room` needs a forged
 /// watermark, so `tests/lab/log/recovery_rules.rs` covers it.

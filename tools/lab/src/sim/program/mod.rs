@@ -10,6 +10,7 @@ mod gateway;
 mod history;
 mod kafka;
 mod kafka_admin;
+pub(super) mod loss;
 mod machine;
 mod publish;
 mod read;
@@ -83,6 +84,8 @@ pub enum Kind {
     HeldRowEraser,
     /// It erases while snapshots of a large row are written.
     SnapshotEraser,
+    /// It reads events that the cluster then loses.
+    LossReader,
     /// It checks that reads by time fail at wrong clocks.
     ClockChecker,
     /// It names a cluster id in its list of servers.
@@ -357,6 +360,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::RowEraser => (history::erase_row(machine, &cluster), 100),
             Kind::SnapshotEraser => (erase::erase_during_snapshots(machine, &cluster), 100),
             Kind::HeldRowEraser => (erase::erase_held_rows(machine, &cluster), 100),
+            Kind::LossReader => (loss::read_through_loss(machine, &cluster), 100),
             Kind::ClockChecker => (history::check_clock_steps(machine, &cluster), 100),
             Kind::IdChecker => (cluster_id::check(machine, &servers), 200),
             Kind::Watcher => (table::watch(machine, &cluster), 50),
