@@ -23,7 +23,7 @@ pub(super) fn check_consumer_name(name: &str) -> Result<(), Error> {
         )));
     }
     let is_valid = !name.is_empty() && validate_topic(&format!("{name}{DEAD_LETTER_SUFFIX}")).is_ok();
-    is_valid.then_some(()).ok_or_else(|| {
+    is_valid.ok_or_else(|| {
         Error::BadName(format!(
             "bad consumer name '{}': use 1 to 243 bytes without spaces, control characters and '*'",
             shown(name)

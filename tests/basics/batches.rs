@@ -1,5 +1,6 @@
 //! `run_batch`.
 
+use std::assert_matches;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -49,7 +50,7 @@ fn batch_waits_only_for_its_time() {
         assert_eq!(bodies(&batch), expected);
         consumer.commit_batch(batch).expect("a leader");
     }
-    assert!(matches!(consumer.begin_batch(0, LIMIT, LIMIT), Err(Error::BadName(_))));
+    assert_matches!(consumer.begin_batch(0, LIMIT, LIMIT), Err(Error::BadName(_)));
 }
 
 #[test]

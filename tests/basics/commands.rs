@@ -1,5 +1,6 @@
 //! The commands of `tercet` on clusters of real processes.
 
+use std::assert_matches;
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::Stdio;
@@ -257,7 +258,7 @@ fn interrupted_publish_reports_acknowledgements() {
     follower.signal(Signal::TERM);
     let ended = follower.wait();
     // The signal may arrive before the command handles signals.
-    assert!(matches!(ended.code, Some(5) | None), "{ended:?}");
+    assert_matches!(ended.code, Some(5) | None, "{ended:?}");
 }
 
 #[test]
@@ -543,7 +544,7 @@ fn bench_report_has_documented_fields() {
         let arguments = ["bench", "--servers", &cluster.servers(), "--rate", rate];
         let ended = run(&[&arguments[..], &load].concat());
         // A busy machine may miss the rate. Then the command reports it and returns 1.
-        assert!(matches!(ended.code, Some(0 | 1)), "{ended:?}");
+        assert_matches!(ended.code, Some(0 | 1), "{ended:?}");
         // A node that stalls for a second also makes the publishers log their wait.
         let is_wait = |line: &str| line.contains("waits, and retries") || line.contains("acknowledged again");
         let has_problem = !ended.stderr.lines().all(is_wait);

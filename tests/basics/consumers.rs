@@ -1,5 +1,6 @@
 //! Consumers with real nodes: programs that crash, that replace each other, or that may not publish.
 
+use std::assert_matches;
 use std::io::Write;
 use std::net::TcpStream;
 use std::panic::AssertUnwindSafe;
@@ -82,7 +83,7 @@ fn replaced_programs_give_up_no_event() {
             }
             Ok(())
         });
-        assert!(matches!(ended, Err(Error::ConsumerFenced { .. })), "{ended:?}");
+        assert_matches!(ended, Err(Error::ConsumerFenced { .. }));
     }
     assert_eq!(read(&client, "worker.dead-letter"), [""; 0]);
 }
@@ -179,7 +180,7 @@ fn refused_outputs_are_no_failure() {
         })
     };
     for _ in 0..7 {
-        assert!(matches!(run(), Err(Error::Refused { .. })));
+        assert_matches!(run(), Err(Error::Refused { .. }));
         assert_eq!(admin.consumers().expect("a leader")[0].attempts, 0);
     }
     allow(dir.path(), "publish = ['results']");
@@ -202,7 +203,7 @@ fn refused_outputs_count_in_no_partition() {
     for _ in 0..3 {
         let mut consumer = billing.shared_consumer("billing", StartAt::Earliest, "jobs").expect("its name");
         let ended = consumer.run(|job, outputs| Ok(outputs.send(Event::new("results", job.body))?));
-        assert!(matches!(ended, Err(Error::Refused { .. })), "{ended:?}");
+        assert_matches!(ended, Err(Error::Refused { .. }));
         assert_eq!(admin.consumer_status("billing").expect("a leader").attempts, 0);
     }
 }
@@ -222,11 +223,8 @@ fn permission_for_a_name_covers_its_partitions() {
         assert_eq!(read(&admin, &format!("{name}.dead-letter")), ["1"]);
         assert_eq!(billing.consumer_workers(name).expect("its name").len(), 1);
     }
-    assert!(matches!(
-        billing.shared_consumer("other", StartAt::Earliest, "jobs"),
-        Err(Error::Refused { .. })
-    ));
-    assert!(matches!(billing.consumer_workers("other"), Err(Error::Refused { .. })));
+    assert_matches!(billing.shared_consumer("other", StartAt::Earliest, "jobs"), Err(Error::Refused { .. }));
+    assert_matches!(billing.consumer_workers("other"), Err(Error::Refused { .. }));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::error::Error;
 use std::fs;
@@ -415,7 +416,7 @@ fn trimmed_log_is_replayed_from_its_snapshots() {
         assert_eq!(list_topics(&test.advance(HOUR)), ["due"]);
         assert_eq!(state_of(test), r#"{"after": 1, "due": 1, "new": 1}"#);
         for error in [replay(source, set..), replay(source, ..=set)].map(Result::unwrap_err) {
-            assert!(matches!(error, ReplayError::TooOld { earliest, .. } if earliest == new), "{error}");
+            assert_matches!(error, ReplayError::TooOld { earliest, .. } if earliest == new);
             assert!(error.to_string().contains(&format!("from offset {new} on")), "{error}");
         }
     }

@@ -1,5 +1,6 @@
 //! Which events a reader gets: several filters, and ends.
 
+use std::assert_matches;
 use std::time::{Duration, SystemTime};
 
 use tercet::{Error, StartAt, Subscriber};
@@ -35,7 +36,7 @@ fn several_filters_keep_the_order_of_the_log() {
     let longest: Vec<&str> = longest.iter().map(String::as_str).collect();
     client.subscribe_to(StartAt::Earliest, &longest[..32]).expect("32 filters");
     for bad in [&longest[..], &[], &["a", "b c"]] {
-        assert!(matches!(client.subscribe_to(StartAt::Earliest, bad), Err(Error::BadName(_))));
+        assert_matches!(client.subscribe_to(StartAt::Earliest, bad), Err(Error::BadName(_)));
     }
 }
 

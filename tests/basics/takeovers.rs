@@ -1,5 +1,6 @@
 //! Consumers that give back an event, or leave their name to another program.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tercet::{Cluster, Consumer, Error, Event, StartAt};
@@ -77,7 +78,7 @@ fn take_over<T>(prepare: impl FnOnce(&Cluster) -> T, more: usize, asks: bool) ->
 #[test]
 fn copy_with_an_old_state_writes_nothing() {
     let ended = take_over(|client| read(client, "invoices"), 1, false);
-    assert!(matches!(ended, Err(Error::ConsumerFenced { .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::ConsumerFenced { .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! What all clients do. Each case runs with the driver of every language.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -160,7 +161,7 @@ pub fn failing_event_becomes_a_dead_letter(start: Start) {
     driver.ok("flush_consumer", NO_FIELDS);
     assert_eq!(driver.call("begin", ["0"]), Answer::None);
     driver.ok("publish", event("orders", "8"));
-    assert!(matches!(driver.call("begin", [limit]), Answer::Event(event) if event.text() == "8"));
+    assert_matches!(driver.call("begin", [limit]), Answer::Event(event) if event.text() == "8");
     driver.ok("commit", NO_FIELDS);
 
     assert_eq!(texts(&mut driver, "mails"), ["1", "3", "5", "6"]);
@@ -269,7 +270,7 @@ fn provoke_errors(start: Start, cluster: &TestCluster, name: &str, nobody: &str)
     admin.reset_consumer(&reader, StartAt::Earliest).expect("a leader");
     // The consumer's thread may have learned of the reset already.
     let committed = driver.call("commit", NO_FIELDS);
-    assert!(matches!(committed, Answer::Ok(_) | Answer::Error(5, _)), "{committed:?}");
+    assert_matches!(committed, Answer::Ok(_) | Answer::Error(5, _));
     errors.push(driver.error("flush_consumer", NO_FIELDS));
     errors.push(driver.error("begin", ["1000"]));
     copy.end();

@@ -1,5 +1,6 @@
 //! Leaders and programs are killed again and again.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -80,7 +81,7 @@ impl Load {
                     driver.ok("output", event(to, &format!("{body}{part}")));
                 }
                 // After a temporary error, the outputs are still written.
-                assert!(matches!(driver.call("commit", [""; 0]), Answer::Ok(_) | Answer::Error(1, _)));
+                assert_matches!(driver.call("commit", [""; 0]), Answer::Ok(_) | Answer::Error(1, _));
                 if body == END {
                     assert_eq!(driver.insist("flush_consumer", &[""; 0]), Answer::Ok(vec![]));
                     return;

@@ -1,5 +1,6 @@
 //! Programs as users write them, with real nodes: a web handler, a trickle of events, a fork, a signal, and the examples.
 
+use std::assert_matches;
 use std::ffi::c_int;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -324,7 +325,7 @@ fn signal_ends_calls_without_a_leader() {
     });
     assert_eq!(client.publisher("other").err(), Some(Error::Interrupted));
     let started = Instant::now();
-    assert!(matches!(publisher.close(), Err(Error::NotFlushed { waiting: 1, .. })));
+    assert_matches!(publisher.close(), Err(Error::NotFlushed { waiting: 1, .. }));
     assert!(started.elapsed() < LIMIT);
 }
 

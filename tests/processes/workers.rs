@@ -1,5 +1,6 @@
 //! Several programs with one consumer's name, and real nodes: standby, shared consumers, and their commands.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as StdError;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -275,7 +276,7 @@ fn deleted_consumer_stays_deleted() {
         wait_for("all parts", || matches!(counts(&client)[..], [1, 0] | [32, 32]).then_some(()));
         client.delete_consumer("mailer").expect("a leader");
         for mut worker in workers {
-            assert!(matches!(worker.next(LIMIT), Err(Error::UnknownConsumer { .. })));
+            assert_matches!(worker.next(LIMIT), Err(Error::UnknownConsumer { .. }));
         }
         assert_eq!(client.consumers(), Ok(Vec::new()));
     }

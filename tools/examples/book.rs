@@ -278,6 +278,8 @@ fn run() -> Result<(), Box<dyn Error>> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tercet::{Error, Event, ServiceTest};
 
     use super::Book;
@@ -301,7 +303,7 @@ mod tests {
             assert_eq!(book.call(Event::new("orders", "sell 1 at 1"))?.body, b"order 10: filled 1, open 0");
             assert_eq!(book.call(Event::new("orders", "cancel 5"))?.body, b"order 5: cancelled");
             for bad in ["cancel 5", "buy 0 at 101", "buy -1 at 101", "hold"] {
-                assert!(matches!(book.call(Event::new("orders", bad)), Err(Error::Rejected { .. })), "{bad}");
+                assert_matches!(book.call(Event::new("orders", bad)), Err(Error::Rejected { .. }), "{bad}");
             }
             assert_eq!(book.query(""), b"order 6 of service-test: buy 1 at 102\n");
             Ok(())
@@ -316,7 +318,7 @@ mod tests {
             book.call(Event::new("orders", "buy 5 at 101"))?;
             let cancels = book.delete("sessions", "service-test");
             assert_eq!(Vec::from_iter(cancels.iter().map(|cancel| &cancel.body)), [b"order 3", b"order 2"]);
-            assert!(matches!(book.call(Event::new("orders", "buy 5 at 101")), Err(Error::Rejected { .. })));
+            assert_matches!(book.call(Event::new("orders", "buy 5 at 101")), Err(Error::Rejected { .. }));
             assert_eq!(book.query(""), b"");
             Ok(())
         })

@@ -99,5 +99,5 @@ fn cancel(topic: &str, name: &[u8], options: &ClusterOptions) -> Result<(), Fail
             "the topic '{topic}' has no timer '{name}'; it may have fired, and `tercet timer list` shows those that wait"
         )
     };
-    is_cancelled.then_some(()).ok_or_else(|| Failure::new(FAILED, line()))
+    is_cancelled.ok_or_else(|| Failure::new(FAILED, line()))
 }

@@ -52,7 +52,7 @@ impl ArchiveState {
 
 /// Where a reader that passes no missing events starts for a time.
 #[derive(Clone, Copy)]
-pub(in super::super) struct ArchiveStart {
+pub(crate) struct ArchiveStart {
     pub offset: u64,
     /// The archive has all of the reader's events from that time on.
     pub is_complete: bool,
@@ -60,7 +60,7 @@ pub(in super::super) struct ArchiveStart {
 
 /// The reader that a question is about. Its filter decides which events count.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) enum Reader<'a> {
+pub(crate) enum Reader<'a> {
     Filter(&'a str),
     /// The name of a consumer. The leader knows the consumer's filter.
     Consumer(&'a str),
@@ -78,14 +78,14 @@ impl<'a> Reader<'a> {
 
 impl Requester {
     /// This client's permissions for the topic, at the leader.
-    pub(in super::super) fn fetch_permissions(&mut self, topic: &str) -> Result<TopicPermissions, Error> {
+    pub(crate) fn fetch_permissions(&mut self, topic: &str) -> Result<TopicPermissions, Error> {
         self.ask_archive(ArchiveQuestion::Permissions { topic }, |answer| match answer {
             ArchiveAnswer::Permissions { permissions } => Some(Verdict::Done(*permissions)),
             _ => None,
         })
     }
 
-    pub(in super::super) fn ask_archive<T>(
+    pub(crate) fn ask_archive<T>(
         &mut self,
         question: ArchiveQuestion<'_>,
         judge: impl Fn(&ArchiveAnswer) -> Option<Verdict<T>>,
@@ -104,7 +104,7 @@ impl Requester {
         )
     }
 
-    pub(in super::super) fn archive_state(&mut self) -> Result<ArchiveState, Error> {
+    pub(crate) fn archive_state(&mut self) -> Result<ArchiveState, Error> {
         self.ask_archive(ArchiveQuestion::State {}, |answer| {
             let ArchiveAnswer::State { log_start, retention_bytes, retention_age_ns, members, rules } =
                 answer
@@ -124,7 +124,7 @@ impl Requester {
     }
 
     /// The rules with all erasures.
-    pub(in super::super) fn fetch_whole_rules(&mut self) -> Result<ArchiveRules, Error> {
+    pub(crate) fn fetch_whole_rules(&mut self) -> Result<ArchiveRules, Error> {
         let mut all = Vec::new();
         let mut first_index = None;
         for _ in 0..RULE_PARTS_MAX {
@@ -148,7 +148,7 @@ impl Requester {
     }
 
     /// Searches for a reader's first event from a time on.
-    pub(in super::super) fn find_in_archive(
+    pub(crate) fn find_in_archive(
         &mut self,
         reader: Reader<'_>,
         unix_ns: u64,
@@ -164,7 +164,7 @@ impl Requester {
     }
 
     /// A reader's stored events from an offset or a time on.
-    pub(in super::super) fn fetch_stored(
+    pub(crate) fn fetch_stored(
         &mut self,
         reader: Reader<'_>,
         offset: Offset,
@@ -180,11 +180,7 @@ impl Requester {
     }
 
     /// The missing events that a consumer may skip. For a shared consumer, `partitions` has one bit for each partition that is read.
-    pub(in super::super) fn fetch_passing(
-        &mut self,
-        consumer: &str,
-        partitions: u64,
-    ) -> Result<Passing, Error> {
+    pub(crate) fn fetch_passing(&mut self, consumer: &str, partitions: u64) -> Result<Passing, Error> {
         self.ask_archive(ArchiveQuestion::Passing { consumer, partitions }, |answer| match answer {
             ArchiveAnswer::Passing { passing } => Some(Verdict::Done(*passing)),
             _ => None,
@@ -192,7 +188,7 @@ impl Requester {
     }
 
     /// Like `fetch_passing`, but never waits. `None`: the answer has not arrived, so call this again.
-    pub(in super::super) fn poll_passing(
+    pub(crate) fn poll_passing(
         &mut self,
         pending: &mut Pending,
         consumer: &str,
@@ -216,11 +212,7 @@ impl Requester {
     }
 
     /// The matching topics of the archived events in this span.
-    pub(in super::super) fn count_archived(
-        &mut self,
-        filter: &str,
-        mut span: Span,
-    ) -> Result<ArchivedTopics, Error> {
+    pub(crate) fn count_archived(&mut self, filter: &str, mut span: Span) -> Result<ArchivedTopics, Error> {
         let mut topics = ArchivedTopics::default();
         while !span.is_empty() {
             let (next_offset, rows) =

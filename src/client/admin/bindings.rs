@@ -8,7 +8,7 @@ use crate::requests::single::{Requester, Verdict, judge_consumer_error};
 
 impl Requester {
     /// `name` can also be that of a partition.
-    pub(in super::super) fn fetch_binding(&mut self, name: &str) -> Result<ConsumerBinding<'static>, Error> {
+    pub(crate) fn fetch_binding(&mut self, name: &str) -> Result<ConsumerBinding<'static>, Error> {
         self.ask(
             |request_id, _| ClientMessage::GetBinding { request_id, name },
             |answer| match answer {
@@ -24,10 +24,7 @@ impl Requester {
     }
 
     /// `None`: there is no such consumer.
-    pub(in super::super) fn find_binding(
-        &mut self,
-        name: &str,
-    ) -> Result<Option<ConsumerBinding<'static>>, Error> {
+    pub(crate) fn find_binding(&mut self, name: &str) -> Result<Option<ConsumerBinding<'static>>, Error> {
         match self.fetch_binding(name) {
             Err(Error::UnknownConsumer { .. }) => Ok(None),
             binding => binding.map(Some),

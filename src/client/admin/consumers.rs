@@ -81,7 +81,7 @@ impl ConsumerStatus {
 }
 
 /// One answer of the leader with a part of its consumers.
-pub(in super::super) struct ConsumerPage {
+pub(crate) struct ConsumerPage {
     pub consumers: Vec<ConsumerStatus>,
     /// The name for the next request. It is empty after the last page.
     pub next: String,
@@ -197,7 +197,7 @@ impl Cluster {
 
     /// Checks a consumer's start: none of its events may be missing from there on. A start beyond the log's next event would
     /// leave out new events. The leader decides, because other nodes can be behind.
-    pub(in super::super) fn check_offset(&self, offset: u64, reader: Reader<'_>) -> Result<u64, Error> {
+    pub(crate) fn check_offset(&self, offset: u64, reader: Reader<'_>) -> Result<u64, Error> {
         let asked = offset.max(1);
         let first_offset = self.fetch_intact_start(reader, asked)?;
         let last_offset = self.last_offset()?.unwrap_or(0);
@@ -211,7 +211,7 @@ impl Cluster {
     }
 
     /// The first offset from this one on after which none of the reader's events is missing.
-    pub(in super::super) fn fetch_intact_start(&self, reader: Reader<'_>, offset: u64) -> Result<u64, Error> {
+    pub(crate) fn fetch_intact_start(&self, reader: Reader<'_>, offset: u64) -> Result<u64, Error> {
         let answer = Requester::new(self)?.fetch_stored(reader, Offset(offset.min(COUNTER_MAX)), 0)?;
         Ok(answer.intact_from.0)
     }
@@ -266,11 +266,7 @@ impl Cluster {
 
 impl Requester {
     /// With `is_single`, the consumer with exactly this name. Otherwise one page of the consumers whose names sort after `name`.
-    pub(in super::super) fn describe_consumers(
-        &mut self,
-        name: &str,
-        is_single: bool,
-    ) -> Result<ConsumerPage, Error> {
+    pub(crate) fn describe_consumers(&mut self, name: &str, is_single: bool) -> Result<ConsumerPage, Error> {
         self.ask(
             |request_id, _| ClientMessage::DescribeConsumers { request_id, is_single, name },
             |answer| match answer {
@@ -330,7 +326,7 @@ impl Requester {
     }
 
     /// The partitions of a shared consumer. Empty: there is none with this name.
-    pub(in super::super) fn partitions_of(&mut self, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
+    pub(crate) fn partitions_of(&mut self, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
         // The names of the partitions sort directly after this text, and fit into one page.
         let after = format!("{name}*");
         let mut page = self.describe_consumers(&after, false)?.consumers;
@@ -339,17 +335,17 @@ impl Requester {
     }
 
     /// The positions that the partitions of a shared consumer have stored.
-    pub(in super::super) fn positions_of(&mut self, name: &str) -> Result<Vec<u64>, Error> {
+    pub(crate) fn positions_of(&mut self, name: &str) -> Result<Vec<u64>, Error> {
         Ok(self.partitions_of(name)?.iter().filter_map(|partition| partition.position).collect())
     }
 
     /// The position that is stored under exactly this name.
-    pub(in super::super) fn position_of(&mut self, name: &str) -> Result<Option<u64>, Error> {
+    pub(crate) fn position_of(&mut self, name: &str) -> Result<Option<u64>, Error> {
         Ok(self.describe_consumers(name, true)?.consumers.iter().find_map(|known| known.position))
     }
 
     /// Deletes this name, or all partitions of this shared consumer. An unknown name is no error.
-    pub(in super::super) fn delete_consumer(&mut self, name: &str) -> Result<(), Error> {
+    pub(crate) fn delete_consumer(&mut self, name: &str) -> Result<(), Error> {
         let request = |request_id, _| ClientMessage::DeleteConsumer { request_id, name };
         let judge = |answer: &ServerMessage<'_>| match answer {
             ServerMessage::RequestError { code: RequestErrorCode::OtherKindOfName, text, .. } => {
@@ -364,7 +360,7 @@ impl Requester {
     }
 
     /// Creates or resets a consumer. After a reset, its program must open it again.
-    pub(in super::super) fn open_consumer(
+    pub(crate) fn open_consumer(
         &mut self,
         name: &str,
         opening: Opening<'_>,

@@ -388,7 +388,7 @@ impl Cluster {
 }
 
 impl Requester {
-    pub(in super::super) fn list_producers(&mut self, after: &str) -> Result<Vec<Producer>, Error> {
+    pub(crate) fn list_producers(&mut self, after: &str) -> Result<Vec<Producer>, Error> {
         self.ask(
             |request_id, _| ClientMessage::ListProducers { request_id, after },
             |answer| match answer {
@@ -400,7 +400,7 @@ impl Requester {
         )
     }
 
-    pub(in super::super) fn members(&mut self) -> Result<Members, Error> {
+    pub(crate) fn members(&mut self) -> Result<Members, Error> {
         let mut members = self.ask(
             |request_id, _| ClientMessage::ListMembers { request_id },
             |answer| match answer {

@@ -83,7 +83,7 @@ impl Cluster {
 
     /// Fails if the filter of a list names topics that this client may not read. The nodes leave these topics out without an error, so the
     /// user would take them for empty.
-    pub(in super::super) fn check_listing(
+    pub(crate) fn check_listing(
         &self,
         filter: &Filter,
         may_read: impl FnOnce(&str) -> Result<bool, Error>,
@@ -108,12 +108,7 @@ impl Cluster {
     }
 
     /// At most this many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.
-    pub(in super::super) fn count_deleted(
-        &self,
-        filter: &str,
-        offset: Offset,
-        log_start: Offset,
-    ) -> Option<u64> {
+    pub(crate) fn count_deleted(&self, filter: &str, offset: Offset, log_start: Offset) -> Option<u64> {
         let rows = self.list_deleted(filter, Span::new(offset, log_start))?;
         let events = rows.iter().fold(0, |sum: u64, (_, row)| sum.saturating_add(row.events));
         Some(events.min(log_start.0 - offset.0))
@@ -127,7 +122,7 @@ impl Cluster {
     }
 
     /// When the event before `log_start` was written. `None`: the node has no topic list for it.
-    pub(in super::super) fn time_of_last_deleted(&self, log_start: u64) -> Option<u64> {
+    pub(crate) fn time_of_last_deleted(&self, log_start: u64) -> Option<u64> {
         let last = Offset(log_start).prev();
         let (counts, _) = self.count_topics("", last, last.next()).ok()?;
         let mut rows = counts.into_rows().into_iter();
@@ -161,7 +156,7 @@ impl Cluster {
 }
 
 /// The topics of a part of the log.
-pub(in super::super) struct TopicPart {
+pub(crate) struct TopicPart {
     pub first_offset: Offset,
     /// The offset after the last event of this part.
     pub next_offset: Offset,
@@ -175,13 +170,13 @@ impl Requester {
     }
 
     /// Whether the leader lets this client read all topics of the filter.
-    pub(in super::super) fn may_read(&mut self, filter: &str) -> Result<bool, Error> {
+    pub(crate) fn may_read(&mut self, filter: &str) -> Result<bool, Error> {
         // The leader takes `orders.*` for a topic. Only a permission for the whole prefix matches that topic.
         Ok(self.fetch_permissions(filter)?.may_read)
     }
 
     /// The part begins after `offset` if the node knows nothing of that deleted event.
-    pub(in super::super) fn read_topics(&mut self, filter: &str, offset: Offset) -> Result<TopicPart, Error> {
+    pub(crate) fn read_topics(&mut self, filter: &str, offset: Offset) -> Result<TopicPart, Error> {
         let not_ready = |text: &str| {
             let text = format!("cannot count the topics: {text}; try again, and check `tercet status`");
             Verdict::Retry(Some(Error::NotReady { text }))

@@ -24,7 +24,7 @@ impl Cluster {
 
 impl Requester {
     /// Makes `to` the leader, and returns its term. Only a status confirms it: the old leader can be wrong.
-    pub(in super::super) fn transfer_leadership(&mut self, to: NodeId) -> Result<u64, Error> {
+    pub(crate) fn transfer_leadership(&mut self, to: NodeId) -> Result<u64, Error> {
         let node = to.0;
         self.ask(
             |request_id, leader| {

@@ -86,7 +86,7 @@ impl Cluster {
         self.find_offset_since(Reader::Filter(Filter::parse(filters)?.text()), time, warnings)
     }
 
-    pub(in super::super) fn find_offset_since(
+    pub(crate) fn find_offset_since(
         &self,
         reader: Reader<'_>,
         time: SystemTime,
@@ -97,7 +97,7 @@ impl Cluster {
     }
 
     /// The first event from `time` on, even if earlier times follow it.
-    pub(in super::super) fn find_first_since(
+    pub(crate) fn find_first_since(
         &self,
         reader: Reader<'_>,
         time: SystemTime,
@@ -188,7 +188,7 @@ impl Cluster {
     }
 
     /// The oldest event in the leader's log. If that log has no event, the offset of the next event.
-    pub(in super::super) fn first_offset(&self) -> Result<u64, Error> {
+    pub(crate) fn first_offset(&self) -> Result<u64, Error> {
         self.wait_for_time(UNIX_EPOCH)
     }
 
@@ -252,10 +252,7 @@ impl Cluster {
     }
 }
 
-pub(in super::super) fn judge_offset<T>(
-    answer: &ServerMessage<'_>,
-    found: impl Fn(u64) -> T,
-) -> Option<Verdict<T>> {
+pub(crate) fn judge_offset<T>(answer: &ServerMessage<'_>, found: impl Fn(u64) -> T) -> Option<Verdict<T>> {
     match answer {
         ServerMessage::OffsetFound { offset, .. } => Some(Verdict::Done(found(offset.0))),
         ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {

@@ -23,7 +23,7 @@ const REPORTS_MAX: usize = 2 * REPORTS_PER_NODE * NODES_MAX;
 
 /// What the nodes have reported to the clients of one `Cluster`.
 #[derive(Clone, Debug, Default)]
-pub(in super::super) struct KnownAddresses(Arc<Mutex<Known>>);
+pub(crate) struct KnownAddresses(Arc<Mutex<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -78,14 +78,14 @@ struct NodeAddress {
 
 /// The message `starts`, which identifies the processes of a node and its peers. A copy of the cluster has other processes.
 #[derive(Clone, Debug, Default)]
-pub(in super::super) struct Starts {
+pub(crate) struct Starts {
     pub cluster_id: ClusterId,
     pub members: Vec<MemberStart>,
 }
 
 /// The last `starts` message from an address of the client's list.
 #[derive(Clone, Debug)]
-pub(in super::super) struct ListedStarts {
+pub(crate) struct ListedStarts {
     pub address: Address,
     pub starts: Starts,
 }
@@ -97,13 +97,13 @@ impl KnownAddresses {
     }
 
     /// The cluster to which the reports belong, as nodes name it to clients with this purpose.
-    pub(in super::super) fn cluster_id(&self, purpose: Purpose) -> Option<ClusterId> {
+    pub(crate) fn cluster_id(&self, purpose: Purpose) -> Option<ClusterId> {
         self.read(|known| known.cluster_id(purpose))
     }
 
     /// Whether the cluster of an answer is the one to which the reports belong. `None`: its id isn't known. Control connections get
     /// the id in the data directory, of which clients know only the first half.
-    pub(in super::super) fn is_same_cluster(&self, purpose: Purpose, found: ClusterId) -> Option<bool> {
+    pub(crate) fn is_same_cluster(&self, purpose: Purpose, found: ClusterId) -> Option<bool> {
         if let Some(known) = self.cluster_id(purpose) {
             return Some(known == found);
         }
@@ -112,14 +112,14 @@ impl KnownAddresses {
     }
 
     /// The node that answered last at an address of the client's list.
-    pub(in super::super) fn node_at(&self, listed: &Address) -> Option<NodeId> {
+    pub(crate) fn node_at(&self, listed: &Address) -> Option<NodeId> {
         self.read(|known| {
             known.listed.iter().find(|answer| answer.address == *listed).map(|answer| answer.node)
         })
     }
 
     /// Where this node is according to the others. The latest report comes first.
-    pub(in super::super) fn of_node(&self, node: NodeId) -> Vec<Address> {
+    pub(crate) fn of_node(&self, node: NodeId) -> Vec<Address> {
         self.read(|known| {
             let reports = known.reported.iter().rev().filter(|report| report.node == node);
             reports.map(|report| report.address.clone()).collect()
@@ -127,13 +127,7 @@ impl KnownAddresses {
     }
 
     /// A node has answered at an address of the client's list.
-    pub(in super::super) fn note_answer(
-        &self,
-        listed: &Address,
-        node: NodeId,
-        purpose: Purpose,
-        cluster: ClusterId,
-    ) {
+    pub(crate) fn note_answer(&self, listed: &Address, node: NodeId, purpose: Purpose, cluster: ClusterId) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         if known.cluster_id(purpose).is_some_and(|before| before != cluster) {
             // A new cluster has replaced the old cluster. Only the latest `starts` stays, because this handshake has just stored it.
@@ -147,7 +141,7 @@ impl KnownAddresses {
     }
 
     /// A client uses a connection that has got this id. `stream_id` is the cluster's id for publishers and subscribers, if it is known.
-    pub(in super::super) fn note_used_cluster(&self, id: ClusterId, stream_id: Option<ClusterId>) {
+    pub(crate) fn note_used_cluster(&self, id: ClusterId, stream_id: Option<ClusterId>) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         let first = &mut known.first_cluster;
         first.is_replaced |= !first.any_id.get_or_insert(id).has_same_origin(id);
@@ -155,21 +149,21 @@ impl KnownAddresses {
     }
 
     /// Whether the clients have used two clusters.
-    pub(in super::super) fn is_cluster_replaced(&self) -> bool {
+    pub(crate) fn is_cluster_replaced(&self) -> bool {
         self.read(|known| known.first_cluster.is_replaced)
     }
 
-    pub(in super::super) fn note_starts(&self, starts: ListedStarts) {
+    pub(crate) fn note_starts(&self, starts: ListedStarts) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         known.starts.retain(|old| old.address != starts.address);
         known.starts.push(starts);
     }
 
-    pub(in super::super) fn starts(&self) -> Vec<ListedStarts> {
+    pub(crate) fn starts(&self) -> Vec<ListedStarts> {
         self.read(|known| known.starts.clone())
     }
 
-    pub(in super::super) fn note_seen_processes(&self, starts: &Starts, has_foreign_address: bool) {
+    pub(crate) fn note_seen_processes(&self, starts: &Starts, has_foreign_address: bool) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         known.has_foreign_address |= has_foreign_address;
         known.seen_processes.retain(|old| !starts.members.contains(old));
@@ -178,19 +172,19 @@ impl KnownAddresses {
         known.seen_processes.drain(..excess);
     }
 
-    pub(in super::super) fn has_foreign_address(&self) -> bool {
+    pub(crate) fn has_foreign_address(&self) -> bool {
         self.read(|known| known.has_foreign_address)
     }
 
     /// Whether the clients know processes of their cluster, but this message names none of them.
-    pub(in super::super) fn has_only_unknown_processes(&self, new: &Starts) -> bool {
+    pub(crate) fn has_only_unknown_processes(&self, new: &Starts) -> bool {
         self.read(|known| {
             !known.seen_processes.is_empty()
                 && !new.members.iter().any(|it| known.seen_processes.contains(it))
         })
     }
 
-    pub(in super::super) fn note_report(&self, node: NodeId, address: Address) {
+    pub(crate) fn note_report(&self, node: NodeId, address: Address) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         let reported = &mut known.reported;
         let report = NodeAddress { node, address };

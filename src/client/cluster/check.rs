@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::error::Error;
 
 /// Waiting calls run the check at least this often.
-pub(in super::super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The function of [`Cluster::with_check`](crate::Cluster::with_check).
 #[derive(Clone)]
@@ -20,11 +20,11 @@ impl UnwindSafe for Check {}
 impl RefUnwindSafe for Check {}
 
 impl Check {
-    pub(in super::super) fn new(check: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(check: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(check))
     }
 
-    pub(in super::super) fn run(&self) -> Result<(), Error> {
+    pub(crate) fn run(&self) -> Result<(), Error> {
         if (self.0)() { Ok(()) } else { Err(Error::Interrupted) }
     }
 }

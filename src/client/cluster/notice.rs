@@ -21,7 +21,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 const DISK_FULL: u64 = 1;
 
 /// Logs once what a call waits for.
-pub(in super::super) struct Notice {
+pub(crate) struct Notice {
     clock: Stopwatch,
     /// When to log, by `clock`. `None`: the notice was logged, or the timeout is too short for a notice.
     due: Option<Duration>,
@@ -30,26 +30,26 @@ pub(in super::super) struct Notice {
 
 impl Notice {
     /// The notice of a call that begins now.
-    pub(in super::super) fn new(cluster: &Cluster, timeout: Duration) -> Self {
+    pub(crate) fn new(cluster: &Cluster, timeout: Duration) -> Self {
         let mut notice = Self { clock: cluster.start_stopwatch(), due: None, timeout };
         notice.restart();
         notice
     }
 
     /// Call this at least once a second. `explain` gets the time that the call has waited.
-    pub(in super::super) fn give_when_due(&mut self, explain: impl FnOnce(Duration) -> Error) {
+    pub(crate) fn give_when_due(&mut self, explain: impl FnOnce(Duration) -> Error) {
         if let Some(waited) = self.take_due() {
             warn(format_args!("{}; retrying for up to {:?}", explain(waited), self.timeout));
         }
     }
 
     /// The time after which the notice is due. Returned once.
-    pub(in super::super) fn take_due(&mut self) -> Option<Duration> {
+    pub(crate) fn take_due(&mut self) -> Option<Duration> {
         self.due.take_if(|due| self.clock.elapsed() >= *due).map(|_| NOTICE_AFTER)
     }
 
     /// Another wait begins. Returns whether the notice for the last one was given.
-    pub(in super::super) fn restart(&mut self) -> bool {
+    pub(crate) fn restart(&mut self) -> bool {
         let was_given = self.due.is_none() && self.timeout >= TIMEOUT_MIN;
         self.due = (self.timeout >= TIMEOUT_MIN).then(|| self.clock.elapsed() + NOTICE_AFTER);
         was_given
@@ -58,7 +58,7 @@ impl Notice {
 
 impl Cluster {
     /// Returns the error, unless the publisher or consumer with this name must continue to wait.
-    pub(in super::super) fn tolerate(&self, kind: &str, name: &str, error: Error) -> Result<(), Error> {
+    pub(crate) fn tolerate(&self, kind: &str, name: &str, error: Error) -> Result<(), Error> {
         if !self.retries_forever || !error.is_temporary() {
             return Err(error);
         }
@@ -67,7 +67,7 @@ impl Cluster {
     }
 
     /// Repeats `open` while [`tolerate`](Self::tolerate) says so.
-    pub(in super::super) fn retry<T>(
+    pub(crate) fn retry<T>(
         &self,
         kind: &str,
         name: &str,
@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     /// Adds why the nodes have no leader, as far as they know it. Waits for their answers for at most `limit`.
-    pub(in super::super) fn explain(&self, mut error: Error, limit: Duration) -> Error {
+    pub(crate) fn explain(&self, mut error: Error, limit: Duration) -> Error {
         if let Error::NoLeader { last: reason, .. } | Error::NotAccepted { text: reason, .. } = &mut error
             && let Some(found) = self.ask_for_reason(limit)
         {

@@ -18,7 +18,7 @@ static ALL: Mutex<Vec<Weak<Standby>>> = Mutex::new(Vec::new());
 /// Counts the additions to `ALL`. A subscriber locks that list only when this number has changed.
 static ADDED: AtomicU64 = AtomicU64::new(0);
 
-pub(in super::super) struct Standby {
+pub(crate) struct Standby {
     cluster_id: ClusterId,
     name: String,
     reading: Mutex<Reading>,
@@ -36,7 +36,7 @@ struct Reading {
 
 /// How far a subscriber had read when it was closed.
 #[derive(Clone)]
-pub(in super::super) struct ClosedRead {
+pub(crate) struct ClosedRead {
     pub position: u64,
     pub filter: Filter,
 }
@@ -74,7 +74,7 @@ impl Standby {
 
 /// Tells these consumers what a subscriber returns.
 #[derive(Default)]
-pub(in super::super) struct OutputWatch {
+pub(crate) struct OutputWatch {
     /// The value of `ADDED` when `unread` was built.
     added: u64,
     /// The standby consumers whose outputs the subscriber has not returned yet, with their names.

@@ -13,10 +13,10 @@ use crate::system::process::lock_unless_forked;
 /// A process gives at most this many warnings of one kind: the filters and topics of `tercet web` come from its users.
 const WARNINGS_OF_KIND_MAX: usize = 32;
 
-pub(in super::super) static FILTER_WARNINGS: GivenWarnings = GivenWarnings::new();
+pub(crate) static FILTER_WARNINGS: GivenWarnings = GivenWarnings::new();
 
 /// Logs a warning. In a program without a `tracing` subscriber, it goes to stderr: otherwise nobody would see it.
-pub(in super::super) fn warn(text: impl Display) {
+pub(crate) fn warn(text: impl Display) {
     if tracing::dispatcher::has_been_set() {
         tracing::warn!("{text}");
     } else {
@@ -25,7 +25,7 @@ pub(in super::super) fn warn(text: impl Display) {
     }
 }
 
-pub(in super::super) fn log_warnings(warnings: &[String]) {
+pub(crate) fn log_warnings(warnings: &[String]) {
     warnings.iter().for_each(|warning| warn(format_args!("warning: {warning}")));
 }
 
@@ -36,7 +36,7 @@ pub fn take_filter_warning(filter: &str) -> Option<String> {
 }
 
 /// The warnings of one kind that this process has given.
-pub(in super::super) struct GivenWarnings(Mutex<Vec<String>>);
+pub(crate) struct GivenWarnings(Mutex<Vec<String>>);
 
 impl GivenWarnings {
     pub const fn new() -> Self {

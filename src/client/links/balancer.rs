@@ -32,12 +32,12 @@ pub(super) struct Search {
 
 impl Links {
     /// Whether another connection to a listed address may reach another node.
-    pub(in super::super) fn may_have_balancer(&self) -> bool {
+    pub(crate) fn may_have_balancer(&self) -> bool {
         self.links.iter().any(|link| link.may_be_balancer)
     }
 
     /// Whether the connection is for an address of the client's list, also as a further one to a balancer.
-    pub(in super::super) fn is_listed(&self, link: LinkRef) -> bool {
+    pub(crate) fn is_listed(&self, link: LinkRef) -> bool {
         self.links[..self.policy.given].iter().any(|given| given.listed() == self.links[link.slot].listed())
     }
 

@@ -11,30 +11,30 @@ use super::{Handler, LinkRef, Links};
 use crate::error::Error;
 
 /// For this long, direct reads replace whole turns. Other connections, deadlines and wakers are late by at most this time.
-pub(in super::super) const DIRECT_READS_NS: u64 = 100_000;
+pub(crate) const DIRECT_READS_NS: u64 = 100_000;
 
 #[derive(Clone, Copy)]
-pub(in super::super) struct DirectRead {
+pub(crate) struct DirectRead {
     link: LinkRef,
     now_ns: u64,
 }
 
 impl Links {
     /// `Some`: [`read_directly`](Self::read_directly) can replace a turn with a timeout of zero.
-    pub(in super::super) fn plan_direct_read(&self, link: LinkRef) -> Option<DirectRead> {
+    pub(crate) fn plan_direct_read(&self, link: LinkRef) -> Option<DirectRead> {
         let until_ns = self.direct_until_ns.filter(|_| !self.is_woken())?;
         let now_ns = self.now_ns();
         (now_ns < until_ns).then_some(DirectRead { link, now_ns })
     }
 
     /// Whether a direct read would do nothing. Only shared memory can tell that without a system call.
-    pub(in super::super) fn is_quiet(&self, read: DirectRead) -> bool {
+    pub(crate) fn is_quiet(&self, read: DirectRead) -> bool {
         let is_empty = |found: &Link| found.stream.as_ref().is_some_and(|stream| stream.is_known_empty());
         self.get(read.link).is_some_and(|found| !found.kept && found.out.is_empty() && is_empty(found))
     }
 
     /// Reads and writes one open connection without waiting, and passes its complete messages to `handler`.
-    pub(in super::super) fn read_directly(
+    pub(crate) fn read_directly(
         &mut self,
         DirectRead { link, now_ns }: DirectRead,
         handler: &mut impl Handler,

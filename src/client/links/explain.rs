@@ -7,7 +7,7 @@ use super::{Links, REFUSED};
 use crate::error::Error;
 
 impl Links {
-    pub(in super::super) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let mut texts = Vec::new();
         // A load balancer has several links.
         for text in self.servers().map(|link| link.listed().to_string()) {
@@ -18,12 +18,12 @@ impl Links {
         texts.join(", ")
     }
 
-    pub(in super::super) fn describe_failure(&self) -> String {
+    pub(crate) fn describe_failure(&self) -> String {
         self.last_failure.clone().unwrap_or_else(|| "no answer yet".to_owned())
     }
 
     /// Why the latest connection to this address has ended.
-    pub(in super::super) fn failure_at(&self, slot: usize) -> Option<Error> {
+    pub(crate) fn failure_at(&self, slot: usize) -> Option<Error> {
         let link = self.links.get(slot).filter(|link| !link.last_failure.is_empty())?;
         let server = link.address;
         let text = link.last_failure.clone();
@@ -40,7 +40,7 @@ impl Links {
     }
 
     /// The error of a call that had no connection for its whole timeout.
-    pub(in super::super) fn explain_no_connection(&self, waited: Duration) -> Error {
+    pub(crate) fn explain_no_connection(&self, waited: Duration) -> Error {
         // If all listed servers belong to another cluster, waiting longer would not help, so the error is not temporary.
         let is_foreign = |link: &&Link| matches!(link.refusal, Some(Error::WrongCluster { .. }));
         let foreign: Vec<&Link> = self.links.iter().take(self.policy.given).filter(is_foreign).collect();
@@ -64,7 +64,7 @@ impl Links {
     }
 
     /// The error of a call that found no leader.
-    pub(in super::super) fn explain_no_leader(&self, waited: Duration) -> Error {
+    pub(crate) fn explain_no_leader(&self, waited: Duration) -> Error {
         let leader = self.leader();
         let lost = self.links.iter().find(|link| link.node == leader && !link.is_ready());
         let last = match leader.zip(lost) {

@@ -11,16 +11,16 @@ use crate::base::net::Invitation;
 use crate::protocol::client::ClientMessage;
 
 impl Links {
-    pub(in super::super) fn uses_shared_memory(&self, link: LinkRef) -> bool {
+    pub(crate) fn uses_shared_memory(&self, link: LinkRef) -> bool {
         self.get(link).is_some_and(Link::uses_shared_memory)
     }
 
-    pub(in super::super) fn has_rings(&self) -> bool {
+    pub(crate) fn has_rings(&self) -> bool {
         self.policy.wants_shared_memory && self.links.iter().any(Link::uses_shared_memory)
     }
 
     /// Whether bytes wait for space in shared memory. A socket would have taken megabytes, and sent them without further calls.
-    pub(in super::super) fn has_full_ring(&self) -> bool {
+    pub(crate) fn has_full_ring(&self) -> bool {
         self.policy.wants_shared_memory
             && self.links.iter().any(|link| !link.out.is_empty() && link.uses_shared_memory())
     }

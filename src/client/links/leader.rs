@@ -8,17 +8,17 @@ use crate::protocol::client::Leader;
 
 impl Links {
     /// The leader, as far as the nodes have reported it.
-    pub(in super::super) const fn leader(&self) -> Option<NodeId> {
+    pub(crate) const fn leader(&self) -> Option<NodeId> {
         self.leadership.leader
     }
 
     /// The newest term in which a node has reported a leader.
-    pub(in super::super) const fn leader_term(&self) -> Term {
+    pub(crate) const fn leader_term(&self) -> Term {
         self.leadership.term
     }
 
     /// A node reports who leads. True if there is another leader than before.
-    pub(in super::super) fn note_leader(&mut self, link: LinkRef, leader: &Leader<'_>) -> bool {
+    pub(crate) fn note_leader(&mut self, link: LinkRef, leader: &Leader<'_>) -> bool {
         let now_ns = self.now_ns();
         if let Some(found) = self.get_mut(link) {
             let since_ns = found.leaderless_since_ns.unwrap_or(now_ns);
@@ -33,7 +33,7 @@ impl Links {
     }
 
     /// A node refuses requests, and may name the leader.
-    pub(in super::super) fn note_refusal(&mut self, link: LinkRef, leader: &Leader<'_>) {
+    pub(crate) fn note_refusal(&mut self, link: LinkRef, leader: &Leader<'_>) {
         self.add_leader(link, leader);
         if let Some(node) = self.node_of(link) {
             let is_new = self.leadership.note_refusal(node, leader.term, leader.leader_id);
@@ -54,12 +54,12 @@ impl Links {
     }
 
     /// `None`: the connection is closed.
-    pub(in super::super) fn knows_leader(&self, link: LinkRef) -> Option<bool> {
+    pub(crate) fn knows_leader(&self, link: LinkRef) -> Option<bool> {
         self.get(link).map(|found| found.leaderless_since_ns.is_none())
     }
 
     /// For how long the node of this connection has known no leader.
-    pub(in super::super) fn leaderless_ns(&self, link: LinkRef) -> u64 {
+    pub(crate) fn leaderless_ns(&self, link: LinkRef) -> u64 {
         let since_ns = self.get(link).and_then(|found| found.leaderless_since_ns);
         since_ns.map_or(0, |since_ns| self.now_ns().saturating_sub(since_ns))
     }

@@ -11,9 +11,9 @@ use crate::base::ids::{NodeId, Term};
 /// A term without a leader doesn't count. Its candidate can crash before it has stored the term, or be cut off. The cluster then
 /// continues in an earlier term.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(in super::super) struct Leadership {
-    pub(in super::super) term: Term,
-    pub(in super::super) leader: Option<NodeId>,
+pub(crate) struct Leadership {
+    pub(crate) term: Term,
+    pub(crate) leader: Option<NodeId>,
     /// This node leads in this term but accepts nothing, because it drains or its disk failed. Other nodes don't know
     /// that, so their reports of it don't count.
     refusing: Option<NodeId>,
@@ -21,12 +21,7 @@ pub(in super::super) struct Leadership {
 
 impl Leadership {
     /// `from` reports a term and its leader. True if there is another leader than before.
-    pub(in super::super) fn note(
-        &mut self,
-        from: Option<NodeId>,
-        term: Term,
-        leader: Option<NodeId>,
-    ) -> bool {
+    pub(crate) fn note(&mut self, from: Option<NodeId>, term: Term, leader: Option<NodeId>) -> bool {
         if term < self.term {
             return false;
         }
@@ -48,12 +43,7 @@ impl Leadership {
 
     /// `node` refuses requests, and may name the leader. Term 0 stands for the newest one. True if there is another leader than
     /// before.
-    pub(in super::super) fn note_refusal(
-        &mut self,
-        node: NodeId,
-        term: Term,
-        leader: Option<NodeId>,
-    ) -> bool {
+    pub(crate) fn note_refusal(&mut self, node: NodeId, term: Term, leader: Option<NodeId>) -> bool {
         let before = self.leader;
         let term = if term == Term::ZERO { self.term } else { term };
         let leader = leader.filter(|leader| *leader != node);

@@ -39,7 +39,7 @@ pub(super) enum Stage {
 
 /// What a node allows on this connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(in super::super) struct Credit {
+pub(crate) struct Credit {
     /// Most unacknowledged events.
     pub events: usize,
     /// Most unacknowledged bytes. One event can be larger.

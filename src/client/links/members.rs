@@ -24,7 +24,7 @@ const RESTART_NS: u64 = 200 * NS_PER_MS;
 
 impl Links {
     /// The connection to the listed server, if the list has only one.
-    pub(in super::super) fn only_server(&self) -> Option<LinkRef> {
+    pub(crate) fn only_server(&self) -> Option<LinkRef> {
         self.ready().find(|link| link.server() == 0 && self.policy.given == 1)
     }
 
@@ -146,7 +146,7 @@ impl Links {
 
     /// Connects to this node now unless it is connected. The pauses start from the shortest again, but double as usual: the new
     /// leader of many clients needs time for all of them.
-    pub(in super::super) fn connect_soon(&mut self, node: NodeId) {
+    pub(crate) fn connect_soon(&mut self, node: NodeId) {
         if !self.policy.follow_members {
             return;
         }

@@ -9,11 +9,11 @@ use crate::protocol::client::{Publish, PublishKind};
 use crate::protocol::frame::Checksum;
 
 /// Most frames in one call of [`Links::publish`].
-pub(in super::super) const PUBLISHES_MAX: usize = 32;
+pub(crate) const PUBLISHES_MAX: usize = 32;
 
 impl Links {
     /// Sends frames at once. It copies only the bytes that the socket doesn't accept.
-    pub(in super::super) fn publish<'e>(
+    pub(crate) fn publish<'e>(
         &mut self,
         link: LinkRef,
         frames: impl ExactSizeIterator<Item = (PublishKind<'e>, Publish<'e>)> + Clone,

@@ -1,5 +1,6 @@
 //! Pauses and silence limits, tested by their deadlines without waiting.
 
+use std::assert_matches;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ fn pauses_grow_with_failures() {
     grow(&mut links, 1);
     links.connect_soon(NodeId(1));
     assert_eq!(links.links[0].stage, Stage::Waiting { due_ns: 0 }, "now");
-    assert!(matches!(links.links[1].stage, Stage::Waiting { due_ns } if due_ns > 0), "not this one");
+    assert_matches!(links.links[1].stage, Stage::Waiting { due_ns } if due_ns > 0, "not this one");
     grow(&mut links, 0);
 }
 
@@ -141,7 +142,7 @@ fn late_caller_completes_the_connection() {
     links.connect(0).unwrap();
     links.links[0].stage = Stage::Connecting { deadline_ns: 0 };
     links.run_once(&mut Ignore, Duration::ZERO).unwrap();
-    assert!(matches!(links.links[0].stage, Stage::Handshaking { .. }), "{:?}", links.links[0].stage);
+    assert_matches!(links.links[0].stage, Stage::Handshaking { .. }, "{:?}", links.links[0].stage);
 }
 
 #[test]

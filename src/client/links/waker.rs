@@ -97,44 +97,44 @@ impl Links {
         }
     }
 
-    pub(in super::super) fn set_timer(&mut self, after: Duration) -> io::Result<()> {
+    pub(crate) fn set_timer(&mut self, after: Duration) -> io::Result<()> {
         self.poll.set_timer(after)
     }
 
     /// From now on, a wait also ends when the other links have something new.
-    pub(in super::super) fn watch_other(&self, other: &Self) -> Result<(), Error> {
+    pub(crate) fn watch_other(&self, other: &Self) -> Result<(), Error> {
         self.poll.add(other.poll.descriptor()).map_err(Error::system("open a poll"))
     }
 
     /// Whether the links of `watch_other` had something new since the last call.
-    pub(in super::super) const fn take_other_ready(&mut self) -> bool {
+    pub(crate) const fn take_other_ready(&mut self) -> bool {
         std::mem::replace(&mut self.is_other_ready, false)
     }
 
     /// Whether the next wait ends because of a waker. This needs no system call.
-    pub(in super::super) fn has_pending_wake(&self) -> bool {
+    pub(crate) fn has_pending_wake(&self) -> bool {
         self.waker.is_pending.load(Ordering::Relaxed)
     }
 
     /// Whether a waker or a signal has interrupted a wait since the last call.
-    pub(in super::super) fn take_woken(&mut self) -> bool {
+    pub(crate) fn take_woken(&mut self) -> bool {
         // Unlike `||`, `|` clears both flags.
         self.take_signalled() | self.take_woken_by_waker()
     }
 
-    pub(in super::super) const fn take_woken_by_waker(&mut self) -> bool {
+    pub(crate) const fn take_woken_by_waker(&mut self) -> bool {
         std::mem::replace(&mut self.woken, false)
     }
 
-    pub(in super::super) const fn take_signalled(&mut self) -> bool {
+    pub(crate) const fn take_signalled(&mut self) -> bool {
         std::mem::replace(&mut self.signalled, false)
     }
 
-    pub(in super::super) const fn is_woken_by_waker(&self) -> bool {
+    pub(crate) const fn is_woken_by_waker(&self) -> bool {
         self.woken
     }
 
-    pub(in super::super) const fn is_woken(&self) -> bool {
+    pub(crate) const fn is_woken(&self) -> bool {
         self.woken || self.signalled
     }
 }

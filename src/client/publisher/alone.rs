@@ -15,7 +15,7 @@ use crate::table::transaction::with_sum;
 
 impl Publisher {
     /// Publishes one event, and returns its offset. `None`: its condition doesn't hold.
-    pub(in super::super) fn publish_alone(
+    pub(crate) fn publish_alone(
         &self,
         event: Event<'_>,
         timing: Timing<'_>,
@@ -30,7 +30,7 @@ impl Publisher {
 
     /// Publishes a transaction, whose limits the caller has checked. `sum` is set if it has an id. After the inner error, which is a
     /// conflict or a reused id, the publisher remains usable.
-    pub(in super::super) fn publish_together(
+    pub(crate) fn publish_together(
         &self,
         events: &[(Event<'_>, Timing<'_>)],
         conditions: &[Condition],

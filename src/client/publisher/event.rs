@@ -62,7 +62,7 @@ impl<'a> Event<'a> {
         Self { timestamp_unix_ns: Some(timestamp_unix_ns), ..self }
     }
 
-    pub(in super::super) fn to_parts(self, sequence: Sequence) -> EventParts<'a> {
+    pub(crate) fn to_parts(self, sequence: Sequence) -> EventParts<'a> {
         EventParts {
             sequence,
             timestamp_unix_ns: self.timestamp_unix_ns.unwrap_or_else(|| unix_ns(SystemTime::now())),

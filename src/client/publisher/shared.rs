@@ -352,12 +352,12 @@ impl SharedPublisher {
 
     /// How often the thread has worked.
     #[cfg(test)]
-    pub(in super::super) fn thread_turns(&self) -> usize {
+    pub(crate) fn thread_turns(&self) -> usize {
         self.0.relock().worker.turns
     }
 
     #[cfg(test)]
-    pub(in super::super) fn is_thread_sleeping(&self) -> bool {
+    pub(crate) fn is_thread_sleeping(&self) -> bool {
         self.0.relock().worker.state == State::Sleeping
     }
 }

@@ -1,5 +1,6 @@
 //! The queue of unacknowledged events, compared with a simple model.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 
 use super::AckRange;
@@ -160,7 +161,7 @@ fn forgotten_acks_need_two_runs_at_most() {
 #[test]
 fn too_large_event_changes_nothing() {
     let mut outbox = Outbox::new(Sequence(5));
-    assert!(matches!(outbox.push(&event(&[0; 2000]), 1000), Err(EntryError::TooLarge { limit: 1000, .. })));
+    assert_matches!(outbox.push(&event(&[0; 2000]), 1000), Err(EntryError::TooLarge { limit: 1000, .. }));
     assert!(outbox.is_empty());
     assert_eq!((outbox.len_bytes(), outbox.next_sequence()), (0, Sequence(5)));
 }

@@ -32,7 +32,7 @@ struct Current {
 }
 
 /// Follows the leader.
-pub(in super::super) struct LeaderLink {
+pub(crate) struct LeaderLink {
     current: Option<Current>,
     silence_limit_ns: u64,
     /// How often the silence limit is doubled. It grows when a connection is lost with unanswered requests, so a slow leader gets more
@@ -41,26 +41,26 @@ pub(in super::super) struct LeaderLink {
 }
 
 impl LeaderLink {
-    pub(in super::super) fn new(cluster: &Cluster) -> Self {
+    pub(crate) fn new(cluster: &Cluster) -> Self {
         Self { current: None, silence_limit_ns: ns(cluster.leader_silence_limit), doublings: 0 }
     }
 
     /// The connection, if it is still open.
-    pub(in super::super) fn open(&self, links: &Links) -> Option<LinkRef> {
+    pub(crate) fn open(&self, links: &Links) -> Option<LinkRef> {
         self.current.map(|current| current.link).filter(|link| links.is_live(*link))
     }
 
     /// The connection, if its node still leads as far as it is known.
-    pub(in super::super) fn leading(&self, links: &Links) -> Option<LinkRef> {
+    pub(crate) fn leading(&self, links: &Links) -> Option<LinkRef> {
         self.current.filter(|current| links.leader() == Some(current.node)).map(|current| current.link)
     }
 
-    pub(in super::super) fn is(&self, link: LinkRef) -> bool {
+    pub(crate) fn is(&self, link: LinkRef) -> bool {
         self.current.is_some_and(|current| current.link == link)
     }
 
     /// Leaves a lost connection and an old leader. True: the unanswered requests must be sent again.
-    pub(in super::super) fn follow(&mut self, links: &mut Links, has_unanswered: bool) -> bool {
+    pub(crate) fn follow(&mut self, links: &mut Links, has_unanswered: bool) -> bool {
         let lost = self.current.take_if(|current| !links.is_live(current.link));
         if lost.is_some() && has_unanswered {
             self.doublings = (self.doublings + 1).min(DOUBLINGS_MAX);
@@ -96,7 +96,7 @@ impl LeaderLink {
     }
 
     /// While answers are expected, a silent leader is left.
-    pub(in super::super) fn watch(&self, links: &mut Links, expects_answer: bool) {
+    pub(crate) fn watch(&self, links: &mut Links, expects_answer: bool) {
         if let Some(current) = self.current {
             let is_watched = links.ready().any(|link| link != current.link);
             let of_distance_ns = ROUND_TRIPS_MIN * links.round_trip_ns(current.link);
@@ -107,13 +107,13 @@ impl LeaderLink {
     }
 
     /// The leader has done something useful.
-    pub(in super::super) fn note_progress(&mut self, links: &mut Links, link: LinkRef) {
+    pub(crate) fn note_progress(&mut self, links: &mut Links, link: LinkRef) {
         links.reset_pauses(link);
         self.doublings = 0;
     }
 
     /// The error of a call that has waited for too long. `waiting`: events without an acknowledgement.
-    pub(in super::super) fn explain_timeout(&self, links: &Links, waiting: usize, waited: Duration) -> Error {
+    pub(crate) fn explain_timeout(&self, links: &Links, waiting: usize, waited: Duration) -> Error {
         if links.ready().next().is_none() {
             links.explain_no_connection(waited)
         } else if self.current.is_none() || links.leader().is_none() {

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::links::{Handler, Links};
 
 /// A request, with its rule for choosing the node. As a [`Handler`], it takes the answers.
-pub(in super::super) trait Question: Handler + Sized {
+pub(crate) trait Question: Handler + Sized {
     type Answer;
     /// The longest time between two calls of [`send`](Self::send).
     const PAUSE: Duration;

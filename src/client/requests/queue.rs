@@ -20,9 +20,9 @@ use crate::requests::leader_link::LeaderLink;
 use crate::system::ns;
 
 /// A wait checks this often what it waits for.
-pub(in super::super) const TURN_MAX: Duration = Duration::from_secs(1);
+pub(crate) const TURN_MAX: Duration = Duration::from_secs(1);
 /// How long a client that ends waits for answers whose loss the program can bear, or knows of.
-pub(in super::super) const SHORT_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const SHORT_WAIT: Duration = Duration::from_secs(1);
 /// A cluster's timeout can be for ever, but a program must be able to end.
 const LAST_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of times in a row that an old leader may lack events that were acknowledged.
@@ -31,7 +31,7 @@ const GAPS_MAX: u32 = 3;
 const LONG_PAUSE_NS: u64 = 20 * NS_PER_MS;
 
 /// Keeps and encodes the unanswered requests.
-pub(in super::super) trait Requests {
+pub(crate) trait Requests {
     fn is_empty(&self) -> bool;
 
     /// The number of events that depend on them, for messages.
@@ -64,7 +64,7 @@ pub(in super::super) trait Requests {
 }
 
 /// The meaning of a message for the queue.
-pub(in super::super) enum Answer<'a> {
+pub(crate) enum Answer<'a> {
     Nothing,
     /// Requests are done.
     Progress,
@@ -92,9 +92,9 @@ struct State {
 }
 
 /// The requests with their connections.
-pub(in super::super) struct Queue<R> {
-    pub(in super::super) links: Links,
-    pub(in super::super) requests: R,
+pub(crate) struct Queue<R> {
+    pub(crate) links: Links,
+    pub(crate) requests: R,
     cluster: Cluster,
     state: State,
     /// When messages were last received, in the time of [`Links::now_ns`].
@@ -102,7 +102,7 @@ pub(in super::super) struct Queue<R> {
 }
 
 impl<R: Requests> Queue<R> {
-    pub(in super::super) fn new(cluster: &Cluster, links: Links, requests: R) -> Self {
+    pub(crate) fn new(cluster: &Cluster, links: Links, requests: R) -> Self {
         let state = State {
             leader_link: LeaderLink::new(cluster),
             progress_ns: 0,
@@ -113,47 +113,47 @@ impl<R: Requests> Queue<R> {
         Self { links, requests, cluster: cluster.clone(), state, turned_ns: 0 }
     }
 
-    pub(in super::super) const fn cluster(&self) -> &Cluster {
+    pub(crate) const fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
     /// The connection to the leader, if it is open.
-    pub(in super::super) fn open_link(&self) -> Option<LinkRef> {
+    pub(crate) fn open_link(&self) -> Option<LinkRef> {
         self.state.leader_link.open(&self.links)
     }
 
-    pub(in super::super) const fn fatal(&self) -> Option<&Error> {
+    pub(crate) const fn fatal(&self) -> Option<&Error> {
         self.state.fatal.as_ref()
     }
 
-    pub(in super::super) fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         self.state.fatal.clone().map_or(Ok(()), Err)
     }
 
     /// Ends the queue: it sends nothing more, and `check` returns this error.
-    pub(in super::super) fn end(&mut self, error: Error) -> Error {
+    pub(crate) fn end(&mut self, error: Error) -> Error {
         self.state.fatal.insert(error).clone()
     }
 
     /// Whether requests wait for an answer that can still arrive.
-    pub(in super::super) fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         !self.requests.is_empty() && self.state.fatal.is_none()
     }
 
     /// The requests, to add one. The timeout begins with the first one.
-    pub(in super::super) fn for_adding(&mut self) -> &mut R {
+    pub(crate) fn for_adding(&mut self) -> &mut R {
         if self.requests.is_empty() {
             self.restart_timeout();
         }
         &mut self.requests
     }
 
-    pub(in super::super) fn restart_timeout(&mut self) {
+    pub(crate) fn restart_timeout(&mut self) {
         self.state.progress_ns = self.links.active_ns();
     }
 
     /// Reacts to lost connections and new leaders, and sends requests.
-    pub(in super::super) fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         let Self { links, requests, state: State { leader_link, fatal: None, .. }, .. } = self else {
             return;
         };
@@ -167,7 +167,7 @@ impl<R: Requests> Queue<R> {
     }
 
     /// Sends requests, and receives answers for at most `timeout`.
-    pub(in super::super) fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
+    pub(crate) fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
         self.step();
         let mut handler = AnswerHandler { requests: &mut self.requests, state: &mut self.state };
         let result = self.links.run_once(&mut handler, timeout);
@@ -177,7 +177,7 @@ impl<R: Requests> Queue<R> {
     }
 
     /// The short path of a turn with a timeout of zero. False: it did nothing, because a whole turn is due.
-    pub(in super::super) fn turn_directly(&mut self, has_unsent: bool) -> Result<bool, Error> {
+    pub(crate) fn turn_directly(&mut self, has_unsent: bool) -> Result<bool, Error> {
         let Some(read) = self.open_link().and_then(|link| self.links.plan_direct_read(link)) else {
             return Ok(false);
         };
@@ -192,23 +192,23 @@ impl<R: Requests> Queue<R> {
         result.map(|()| true)
     }
 
-    pub(in super::super) const fn turned_ns(&self) -> u64 {
+    pub(crate) const fn turned_ns(&self) -> u64 {
         self.turned_ns
     }
 
-    pub(in super::super) fn since_turn_ns(&self) -> u64 {
+    pub(crate) fn since_turn_ns(&self) -> u64 {
         self.links.now_ns().saturating_sub(self.turned_ns)
     }
 
     /// The time until a wait fails that has begun at `started_ns`, in the time of [`Links::active_ns`]. With zero, only the last progress
     /// counts.
-    pub(in super::super) fn until_no_progress(&self, started_ns: u64) -> Duration {
+    pub(crate) fn until_no_progress(&self, started_ns: u64) -> Duration {
         let deadline_ns = self.state.progress_ns.max(started_ns).saturating_add(ns(self.cluster.timeout));
         Duration::from_nanos(deadline_ns.saturating_sub(self.links.active_ns()))
     }
 
     /// One turn of a wait. An error if nothing was answered for too long; the nodes are then asked for the reason.
-    pub(in super::super) fn wait(&mut self, limit: Duration) -> Result<(), Error> {
+    pub(crate) fn wait(&mut self, limit: Duration) -> Result<(), Error> {
         if self.requests.is_empty() {
             return self.turn(limit);
         }
@@ -224,19 +224,19 @@ impl<R: Requests> Queue<R> {
     }
 
     /// The error of a call that has waited this long, as far as this client knows the reason.
-    pub(in super::super) fn explain_timeout(&self, waited: Duration) -> Error {
+    pub(crate) fn explain_timeout(&self, waited: Duration) -> Error {
         let explain =
             || self.state.leader_link.explain_timeout(&self.links, self.requests.waiting_events(), waited);
         self.requests.refusal().unwrap_or_else(explain)
     }
 
     /// How long a publisher that ends waits for its events. A program that has just got an error doesn't wait for a second timeout.
-    pub(in super::super) fn last_wait(&self) -> Duration {
+    pub(crate) fn last_wait(&self) -> Duration {
         if self.state.has_failed { SHORT_WAIT } else { self.cluster.timeout.clamp(SHORT_WAIT, LAST_WAIT_MAX) }
     }
 
     /// Waits for the last answers.
-    pub(in super::super) fn finish(&mut self, limit: Duration) {
+    pub(crate) fn finish(&mut self, limit: Duration) {
         let started = self.cluster.start_stopwatch();
         while self.has_work() {
             let left = limit.saturating_sub(started.elapsed());

@@ -27,7 +27,7 @@ const INBOX_BYTES: usize = 32 << 10;
 const RETRY_NS: u64 = 20 * NS_PER_MS;
 
 /// What an answer means.
-pub(in super::super) enum Verdict<T> {
+pub(crate) enum Verdict<T> {
     Done(T),
     Failed(Error),
     /// Repeat the request after a pause. If the time is over first, the call returns this error.
@@ -37,23 +37,23 @@ pub(in super::super) enum Verdict<T> {
 }
 
 /// A connection to the leader. Calls block.
-pub(in super::super) struct Requester {
-    pub(in super::super) links: Links,
-    pub(in super::super) cluster: Cluster,
-    pub(in super::super) timeout: Duration,
+pub(crate) struct Requester {
+    pub(crate) links: Links,
+    pub(crate) cluster: Cluster,
+    pub(crate) timeout: Duration,
     /// Each request goes to the node that its retry would go to. For the copy of a backup, that is the leader.
-    pub(in super::super) starts_as_retry: bool,
+    pub(crate) starts_as_retry: bool,
     /// The node whose status is wanted, and which a backup copies first.
-    pub(in super::super) chosen_node: Option<NodeId>,
+    pub(crate) chosen_node: Option<NodeId>,
 }
 
 impl Requester {
-    pub(in super::super) fn new(cluster: &Cluster) -> Result<Self, Error> {
+    pub(crate) fn new(cluster: &Cluster) -> Result<Self, Error> {
         Self::with_purpose(cluster, Purpose::Control)
     }
 
     /// The purpose decides which messages the nodes accept on its connections, for example those of a publisher.
-    pub(in super::super) fn with_purpose(cluster: &Cluster, purpose: Purpose) -> Result<Self, Error> {
+    pub(crate) fn with_purpose(cluster: &Cluster, purpose: Purpose) -> Result<Self, Error> {
         // `true`: connect to all members, because the leader may not be in the user's list.
         let links = Links::new(&cluster.for_control(), purpose, INBOX_BYTES, true)?;
         Ok(Self {
@@ -65,22 +65,22 @@ impl Requester {
         })
     }
 
-    pub(in super::super) const fn links(&mut self) -> &mut Links {
+    pub(crate) const fn links(&mut self) -> &mut Links {
         &mut self.links
     }
 
-    pub(in super::super) fn into_links(self) -> Links {
+    pub(crate) fn into_links(self) -> Links {
         self.links
     }
 
     /// The cluster, once a node has answered.
-    pub(in super::super) const fn cluster_id(&self) -> Option<ClusterId> {
+    pub(crate) const fn cluster_id(&self) -> Option<ClusterId> {
         self.links.cluster_id()
     }
 
     /// Sends a request to the leader until `judge` settles it. `request` gets the request's id and the leader. `judge` returns
     /// `None` for a message that is no answer to this request.
-    pub(in super::super) fn ask<'a, T>(
+    pub(crate) fn ask<'a, T>(
         &mut self,
         request: impl Fn(u64, NodeId) -> ClientMessage<'a>,
         judge: impl Fn(&ServerMessage<'_>) -> Option<Verdict<T>>,
@@ -104,7 +104,7 @@ impl Requester {
     }
 
     /// Like [`ask`](Self::ask), but never waits. `None`: call it again with the same arguments.
-    pub(in super::super) fn poll<'a, T>(
+    pub(crate) fn poll<'a, T>(
         &mut self,
         pending: &mut Pending,
         request: impl Fn(u64, NodeId) -> ClientMessage<'a>,
@@ -122,7 +122,7 @@ impl Requester {
 
 /// What a request remembers between two calls of [`Requester::poll`].
 #[derive(Default)]
-pub(in super::super) struct Pending {
+pub(crate) struct Pending {
     sent: Option<SentRequest>,
     not_before_ns: u64,
 }
@@ -272,10 +272,7 @@ where
 }
 
 /// Decides whether an error of a consumer's request is final or retried. `None`: the caller must handle this message.
-pub(in super::super) fn judge_consumer_error<T>(
-    name: &str,
-    answer: &ServerMessage<'_>,
-) -> Option<Verdict<T>> {
+pub(crate) fn judge_consumer_error<T>(name: &str, answer: &ServerMessage<'_>) -> Option<Verdict<T>> {
     let ServerMessage::RequestError { code, text, .. } = answer else { return None };
     let name = name.to_owned();
     let text = (*text).to_owned();

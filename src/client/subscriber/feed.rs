@@ -145,17 +145,17 @@ impl Current {
 
 /// An event that outlives its frame.
 #[derive(Clone)]
-pub(in super::super) struct KeptEvent {
+pub(crate) struct KeptEvent {
     entry: Current,
     encoded: Vec<u8>,
 }
 
 impl KeptEvent {
-    pub(in super::super) const fn bytes(&self) -> usize {
+    pub(crate) const fn bytes(&self) -> usize {
         self.encoded.len()
     }
 
-    pub(in super::super) fn event(&self) -> Option<StoredEvent<'_>> {
+    pub(crate) fn event(&self) -> Option<StoredEvent<'_>> {
         next_checked(&self.encoded).map(|(event, _)| self.entry.stored(event, self.entry.next_offset))
     }
 }
@@ -466,9 +466,9 @@ impl Feed {
         };
         if header.kind == EntryKind::Events {
             let events = entry.events().map_err(|error| corrupt(error.to_string()))?;
-            let encoded = events.encoded();
-            current.at = encoded.as_ptr().addr() - self.frame.as_ptr().addr();
-            current.end = current.at + encoded.len();
+            let place = self.frame.subslice_range(events.encoded()).expect("the entry is in the frame");
+            current.at = place.start;
+            current.end = place.end;
             current.producers = events.producers().iter().map(|producer| producer.name.into()).collect();
         }
         self.current = Some(current);

@@ -27,7 +27,7 @@ const OTHER_SLOT: u32 = 3;
 
 /// Its time counts from this instant.
 #[derive(Debug)]
-pub(in super::super) struct Os(pub Instant);
+pub(crate) struct Os(pub Instant);
 
 /// All processes of a machine have the same boot time.
 #[doc(hidden)]

@@ -14,10 +14,10 @@ static FORKS: AtomicU32 = AtomicU32::new(0);
 
 /// The process that opened a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in super::super) struct Process(u32);
+pub(crate) struct Process(u32);
 
 impl Process {
-    pub(in super::super) fn current() -> Self {
+    pub(crate) fn current() -> Self {
         static WATCH: Once = Once::new();
         // If the system lacks the memory for this, a child isn't detected.
         WATCH.call_once(|| {
@@ -29,11 +29,11 @@ impl Process {
     }
 
     /// Costs one load, because it runs for each event.
-    pub(in super::super) fn is_current(self) -> bool {
+    pub(crate) fn is_current(self) -> bool {
         self.0 == FORKS.load(Ordering::Relaxed)
     }
 
-    pub(in super::super) fn check(self) -> Result<(), Error> {
+    pub(crate) fn check(self) -> Result<(), Error> {
         if self.is_current() { Ok(()) } else { Err(Error::Forked) }
     }
 }
@@ -43,7 +43,7 @@ extern "C" fn count_fork() {
 }
 
 /// Locks for a moment. `None`: a thread of the parent process had the lock during a fork, so in this child it is never free.
-pub(in super::super) fn lock_unless_forked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
+pub(crate) fn lock_unless_forked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
     // The callers hold these locks only briefly. So after about 10 ms, the holder counts as gone.
     for _ in 0..100 {
         match mutex.try_lock() {

@@ -9,7 +9,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 /// Calls `is_done` until it is true, for at most `spin` and `timeout`. `None`: it is true. Otherwise the rest of the timeout.
-pub(in super::super) fn spin_until(
+pub(crate) fn spin_until(
     spin: Duration,
     timeout: Duration,
     mut is_done: impl FnMut() -> bool,
@@ -30,7 +30,7 @@ pub(in super::super) fn spin_until(
 }
 
 /// See [`System::wait_for_any`](super::System::wait_for_any).
-pub(in super::super) fn wait_for_any(
+pub(crate) fn wait_for_any(
     descriptors: &[BorrowedFd<'_>],
     spin: Duration,
     timeout: Duration,

@@ -37,14 +37,14 @@ fn size_of(key: &[u8], known: &CachedRow) -> usize {
 
 /// Identifies one opening of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(in super::super) struct Opening {
+pub(crate) struct Opening {
     pub producer_id: ProducerId,
     pub epoch: Epoch,
 }
 
 /// Identifies one event of an attempt.
 #[derive(Clone, Copy, Default)]
-pub(in super::super) struct PlaceInAttempt {
+pub(crate) struct PlaceInAttempt {
     pub attempt: u64,
     /// How many events of the batch follow this event.
     pub later_events: usize,
@@ -72,7 +72,7 @@ struct Rows {
     pending: HashMap<Box<[u8]>, Value>,
 }
 
-pub(in super::super) struct State {
+pub(crate) struct State {
     table: String,
     is_shared: bool,
     rows: Mutex<Rows>,
@@ -181,7 +181,7 @@ impl Rows {
 }
 
 /// The state as one event may use it.
-pub(in super::super) struct StateOfEvent {
+pub(crate) struct StateOfEvent {
     state: Arc<State>,
     partition: usize,
     place: PlaceInAttempt,

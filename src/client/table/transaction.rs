@@ -291,7 +291,7 @@ impl Transaction {
 }
 
 /// Passes the events to `take`. The first one gets the transaction's sum, if there is one.
-pub(in super::super) fn with_sum<T>(
+pub(crate) fn with_sum<T>(
     events: &[(Event<'_>, Timing<'_>)],
     sum: Option<u64>,
     producer: &str,

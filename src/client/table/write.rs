@@ -16,10 +16,7 @@ pub enum Write<'a> {
 
 impl Write<'_> {
     /// Passes the event of this write to `take`. Only the name or the topic of a timer can be an error.
-    pub(in super::super) fn with_event<T>(
-        self,
-        take: impl FnOnce(Event<'_>, Timing<'_>) -> T,
-    ) -> Result<T, Error> {
+    pub(crate) fn with_event<T>(self, take: impl FnOnce(Event<'_>, Timing<'_>) -> T) -> Result<T, Error> {
         Ok(match self {
             Self::Send(event, timing) => take(event, timing),
             Self::Put { table, key, value, expiry } => {

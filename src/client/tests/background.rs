@@ -1,5 +1,6 @@
 //! What happens to events while the program does something else, and at its end.
 
+use std::assert_matches;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -108,7 +109,7 @@ fn time_of_the_thread_is_no_timeout() {
     std::thread::sleep(Duration::from_millis(1100));
     assert_eq!(publisher.poll(Duration::ZERO).unwrap().count(), 0);
     let error = publisher.flush().unwrap_err();
-    assert!(matches!(error, Error::NoProgress { waiting: 3, .. }), "{error}");
+    assert_matches!(error, Error::NoProgress { waiting: 3, .. });
 }
 
 #[test]
@@ -152,7 +153,7 @@ fn closing_reports_the_events_that_are_left() {
     let mut publisher = client.publisher("p").unwrap();
     publish_range(&mut publisher, 101, 112);
     let error = publisher.close().unwrap_err();
-    assert!(matches!(error, Error::NotFlushed { waiting: 7, .. }), "{error}");
+    assert_matches!(error, Error::NotFlushed { waiting: 7, .. });
     assert!(!error.is_temporary(), "the publisher has ended");
     assert!(error.to_string().starts_with("7 events are not"), "{error}");
 }
@@ -171,7 +172,7 @@ fn dropping_ends_without_acknowledgements() {
         let mut old = cluster.client().publisher("p").unwrap();
         cluster.client().publisher("p").unwrap();
         old.send(Event::new("t", "")).unwrap();
-        assert!(matches!(old.flush(), Err(Error::Fenced { .. })));
+        assert_matches!(old.flush(), Err(Error::Fenced { .. }));
         drop(old);
         let mut publisher = cluster.client().publisher("p").unwrap();
         publisher.send(Event::new("t", "")).unwrap();
@@ -205,5 +206,5 @@ fn program_that_only_sends_never_fails() {
     // From now on it takes them.
     let error = (251..).find_map(|n| send(&mut publisher, n).err());
     // Several acknowledgements can arrive together.
-    assert!(matches!(error, Some(Error::AcksNotTaken { held: 100..110 })), "{error:?}");
+    assert_matches!(error, Some(Error::AcksNotTaken { held: 100..110 }));
 }

@@ -1,5 +1,7 @@
 //! Copying a checkpoint of several parts.
 
+use std::assert_matches;
+
 use super::fake::FakeCluster;
 use super::wait_for_end;
 use crate::Error;
@@ -19,5 +21,5 @@ fn leader_sends_the_checkpoint_that_followers_lack() {
 
 #[test]
 fn checkpoint_that_never_completes_is_an_error() {
-    assert!(matches!(read_checkpoint(b"ab"), Err(Error::NotReady { .. })));
+    assert_matches!(read_checkpoint(b"ab"), Err(Error::NotReady { .. }));
 }

@@ -1,5 +1,6 @@
 //! Consumers without a handler: begin, commit and fail. And consumers in event loops.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -201,7 +202,7 @@ fn zero_timeout_reports_deleted_events_without_waiting() {
     cluster.state().consumer.answer_limit = usize::MAX;
     cluster.cut(1);
     let error = repeat(|| consumer.next(Duration::ZERO).err());
-    assert!(matches!(error, Error::DeletedUnread { first_offset: 100, .. }), "{error}");
+    assert_matches!(error, Error::DeletedUnread { first_offset: 100, .. });
     never_waits.store(false, Ordering::Relaxed);
 }
 

@@ -1,5 +1,6 @@
 //! Consumers: stored positions, outputs exactly once, and events that fail.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -351,7 +352,7 @@ fn refusals_are_explained() {
     assert_eq!((error.to_string().as_str(), error.exit_code()), ("node 3 is not connected", 3));
     for name in ["", "two words", "a*", &"x".repeat(244)] {
         let error = client.consumer(name, StartAt::Earliest, "").unwrap_err();
-        assert!(matches!(error, Error::BadName(_)), "{error}");
+        assert_matches!(error, Error::BadName(_));
     }
 }
 
@@ -379,7 +380,7 @@ fn running_consumer_notices_a_reset_after_a_gap() {
             return error;
         }
     };
-    assert!(matches!(next_error(), Error::DeletedUnread { first_offset: 100, .. }));
+    assert_matches!(next_error(), Error::DeletedUnread { first_offset: 100, .. });
     cluster.state().consumer.epoch = 2;
     cluster.state().consumer.is_reset = true;
     assert_eq!(next_error().to_string(), "consumer 'mailer' was reset; open it again");

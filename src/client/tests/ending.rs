@@ -1,5 +1,6 @@
 //! What a program says at its end, and warnings that nobody would see otherwise. Each program is a process of its own.
 
+use std::assert_matches;
 use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -45,7 +46,7 @@ fn program() {
         "exit" => std::process::exit(0),
         "static" => drop(SHARED.set(publisher.into_shared())),
         "thread" => drop(std::thread::spawn(move || (std::thread::sleep(TIMEOUT), publisher))),
-        "close" => assert!(matches!(publisher.close(), Err(Error::NotFlushed { waiting: 3, .. }))),
+        "close" => assert_matches!(publisher.close(), Err(Error::NotFlushed { waiting: 3, .. })),
         "flush" => {
             cluster.release();
             publisher.flush().unwrap();
@@ -103,7 +104,7 @@ fn end_after_refusal(exits: bool) {
     outputs.send(Event::new("mails", "hello")).unwrap();
     cluster.state().consumer.allows_outputs = false;
     let refused = consumer.commit(outputs).and_then(|()| consumer.flush());
-    assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
+    assert_matches!(refused, Err(Error::Refused { .. }));
     if exits {
         std::process::exit(0);
     }

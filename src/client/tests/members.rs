@@ -1,5 +1,6 @@
 //! Changing members.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use super::fake::{FakeCluster, dead_address};
@@ -53,13 +54,13 @@ fn member_is_added_and_the_leader_removed() {
         let added = client(&cluster, TIMEOUT).add_member(4, client_address, "node-4:9101", on_step);
         added.map(|members| (members.member(4).is_some_and(|member| member.is_voter), steps))
     };
-    assert!(matches!(add("node-4"), Err(Error::BadAddress { .. })));
-    assert!(matches!(add("0.0.0.0:9001"), Err(Error::BadAddress { .. })), "nobody can connect to it");
+    assert_matches!(add("node-4"), Err(Error::BadAddress { .. }));
+    assert_matches!(add("0.0.0.0:9001"), Err(Error::BadAddress { .. }), "nobody can connect to it");
     let (is_voter, steps) = add("node-4:9001").unwrap();
     assert!(is_voter && steps.starts_with(&[MemberStep::Added]), "{steps:?}");
     assert_eq!(add("node-4:9002").unwrap(), (true, vec![]), "only its address changes");
     cluster.state().rows[1].address = "node-2:9001".into();
-    assert!(matches!(add("node-2:9001"), Err(Error::BadAddress { .. })), "node 2 has it");
+    assert_matches!(add("node-2:9001"), Err(Error::BadAddress { .. }), "node 2 has it");
     // Node 1 leads, so another one takes over first.
     let members = client(&cluster, TIMEOUT).remove_member(1).unwrap();
     assert!(members.member(1).is_none() && members.leader_id == 2, "{members:?}");
@@ -215,17 +216,17 @@ fn deletion_is_retried_while_the_leader_is_not_ready() {
     let cluster = FakeCluster::start(3);
     cluster.state().delete_script = vec![RequestErrorCode::NotReady, RequestErrorCode::StorageFailed];
     let error = client(&cluster, TIMEOUT).delete_producer("p").unwrap_err();
-    assert!(matches!(error, Error::NotDeleted { .. }), "{error}");
+    assert_matches!(error, Error::NotDeleted { .. });
     assert!(cluster.state().delete_script.is_empty(), "the first refusal was not final");
 }
 
 #[test]
 fn missing_leader_is_an_error() {
     let unreachable = Cluster::at(&[dead_address()]).unwrap().with_timeout(SHORT);
-    assert!(matches!(unreachable.members(), Err(Error::NoNodeReachable { .. })));
+    assert_matches!(unreachable.members(), Err(Error::NoNodeReachable { .. }));
     let cluster = FakeCluster::start(3);
     cluster.state().leader = None;
-    assert!(matches!(client(&cluster, SHORT).members(), Err(Error::NoLeader { .. })));
+    assert_matches!(client(&cluster, SHORT).members(), Err(Error::NoLeader { .. }));
     cluster.state().leader = Some(1);
     cluster.state().frozen = vec![1];
     let error = client(&cluster, SHORT).members().unwrap_err();

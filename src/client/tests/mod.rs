@@ -20,6 +20,7 @@ mod transaction;
 mod transfer;
 mod wait;
 
+use std::assert_matches;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,7 +63,7 @@ fn bad_server_lists_are_explained() {
         let error = Cluster::new(bad).unwrap_err();
         let lacks_port = ["127.0.0.1", "no port"].contains(&bad);
         assert_eq!(error.to_string().contains("the port is missing"), lacks_port, "{error}");
-        assert!(matches!(error, Error::BadServers { .. }), "{bad}: {error}");
+        assert_matches!(error, Error::BadServers { .. }, "{bad}: {error}");
         assert_eq!(error.exit_code(), 2);
         assert!(!error.to_string().contains('\n'));
     }

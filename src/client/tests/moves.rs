@@ -1,5 +1,6 @@
 //! Nodes that move to other addresses while programs run with the old list.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use super::fake::{CLUSTER, FakeCluster, dead_address, keep_dead};
@@ -48,7 +49,7 @@ fn running_clients_follow_moved_nodes() {
     client.publisher("q").unwrap();
     client.subscribe(StartAt::Earliest, "").unwrap();
     let error = client.status().unwrap()[0].1.clone().unwrap_err();
-    assert!(matches!(error, Error::Unreachable { .. }), "a status is that of the listed address: {error}");
+    assert_matches!(error, Error::Unreachable { .. }, "a status is that of the listed address: {error}");
 }
 
 #[test]

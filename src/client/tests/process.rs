@@ -1,5 +1,6 @@
 //! Programs that fork, and programs that end calls themselves.
 
+use std::assert_matches;
 use std::ffi::c_int;
 use std::time::{Duration, Instant};
 
@@ -138,10 +139,7 @@ fn program_can_end_every_call() {
     cluster.state().ack_limit = 0;
     let is_taken = |error: Option<Error>| {
         let reason = Box::new(Error::Interrupted);
-        assert!(
-            matches!(&error, Some(Error::NotAcknowledged { reason: found, .. }) if *found == reason),
-            "{error:?}"
-        );
+        assert_matches!(&error, Some(Error::NotAcknowledged { reason: found, .. }) if *found == reason);
     };
     let event = Event::new("t", "");
     let mut publisher = stopping(cluster.client()).publisher("p").unwrap().with_window(2);

@@ -1,5 +1,6 @@
 //! Publishing to healthy nodes, limits, and bad input.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use super::fake::{CLUSTER, FakeCluster, dead_address, server_that_sends};
@@ -103,7 +104,7 @@ fn poll_waits_although_acknowledgements_are_ignored() {
         ended = publisher.poll(TIMEOUT).map(drop);
         calls += 1;
     }
-    assert!(matches!(ended, Err(Error::NoProgress { waiting: 2, .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::NoProgress { waiting: 2, .. }));
     assert!(calls <= 3, "{calls} calls");
     cluster.release();
     while publisher.in_flight() > 0 {
@@ -185,7 +186,7 @@ fn bad_events_are_not_sent() {
     let cluster = FakeCluster::start(1);
     let mut publisher = cluster.client().publisher("p").unwrap();
     let error = publisher.send(Event::new("t", &vec![0; (1 << 20) + 1])).unwrap_err();
-    assert!(matches!(error, Error::EventTooLarge { bytes, limit, .. } if bytes == limit + 1), "{error}");
+    assert_matches!(error, Error::EventTooLarge { bytes, limit, .. } if bytes == limit + 1);
     assert_eq!(error.exit_code(), 2);
     let error = publisher.send(Event::new("two bytes", b"")).unwrap_err();
     assert!(matches!(error, Error::BadName(_)) && error.exit_code() == 2, "{error}");
@@ -303,7 +304,7 @@ fn short_polls_reach_the_timeout() {
         std::thread::sleep(Duration::from_millis(1));
         publisher.poll(Duration::ZERO).err()
     });
-    assert!(matches!(error, Some(Error::NoProgress { .. })), "{error:?}");
+    assert_matches!(error, Some(Error::NoProgress { .. }));
 }
 
 #[test]
@@ -361,7 +362,7 @@ fn wrong_ports_are_named_at_once() {
     for error in
         [both.publisher("p").err(), both.subscribe(StartAt::Earliest, "").err(), both.last_offset().err()]
     {
-        assert!(matches!(error, Some(Error::WrongPort { .. })), "{error:?}");
+        assert_matches!(error, Some(Error::WrongPort { .. }));
     }
     // One right address is enough.
     let cluster = FakeCluster::start(1);

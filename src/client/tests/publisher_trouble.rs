@@ -1,5 +1,6 @@
 //! Publishing while leaders change, connections break and nodes stop answering.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use super::fake::{FakeCluster, dead_address};
@@ -285,7 +286,7 @@ fn refused_events_may_be_written_if_they_were_sent_before() {
             cluster.state().refuse = Some(PublishErrorCode::NotAllowed);
             cluster.cut(1);
         }
-        assert!(matches!(publisher.flush(), Err(Error::Refused { .. })));
+        assert_matches!(publisher.flush(), Err(Error::Refused { .. }));
         assert_eq!(publisher.has_written_nothing(), !was_sent);
     }
 }

@@ -1,5 +1,6 @@
 //! One publisher for several threads.
 
+use std::assert_matches;
 use std::sync::{Arc, Barrier, OnceLock};
 use std::time::Duration;
 
@@ -139,10 +140,10 @@ fn final_error_reaches_all_clones() {
     });
     for error in errors {
         let Error::NotAcknowledged { reason, .. } = error else { panic!("{error}") };
-        assert!(matches!(*reason, Error::Fenced { epoch: 2, .. }), "{reason}");
+        assert_matches!(*reason, Error::Fenced { epoch: 2, .. });
     }
-    assert!(matches!(publisher.send(Event::new("t", "")), Err(Error::Fenced { .. })));
-    assert!(matches!(publisher.flush(), Err(Error::Fenced { .. })));
+    assert_matches!(publisher.send(Event::new("t", "")), Err(Error::Fenced { .. }));
+    assert_matches!(publisher.flush(), Err(Error::Fenced { .. }));
 }
 
 #[test]
@@ -171,9 +172,9 @@ fn last_clone_reports_what_is_lost() {
     publisher.send(Event::new("t", "2")).unwrap();
     assert_eq!(publisher.next_sequence(), 3);
     let error = publisher.clone().close().unwrap_err();
-    assert!(matches!(error, Error::NoProgress { .. }), "the other clone continues: {error}");
+    assert_matches!(error, Error::NoProgress { .. }, "the other clone continues: {error}");
     let error = publisher.close().unwrap_err();
-    assert!(matches!(error, Error::NotFlushed { waiting: 1, .. }), "{error}");
+    assert_matches!(error, Error::NotFlushed { waiting: 1, .. });
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Subscribing: order, reconnects, filters, and damaged data.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use super::fake::{CLUSTER, FakeCluster, dead_address, server_that_sends};
@@ -100,7 +101,7 @@ fn position_is_refused_by_another_cluster() {
     let error = cluster.client().subscribe(StartAt::Position(position), "").unwrap_err();
     assert!(matches!(error, Error::WrongPosition { .. }) && error.exit_code() == 2, "{error}");
     for text in ["", "25", "x:25", "1:x"] {
-        assert!(matches!(text.parse::<Position>(), Err(Error::BadName(_))), "{text}");
+        assert_matches!(text.parse::<Position>(), Err(Error::BadName(_)), "{text}");
     }
 }
 
@@ -318,7 +319,7 @@ fn pitfall_51_damaged_entry_is_an_error() {
             assert_eq!(subscriber.next(TIMEOUT).unwrap().map(|event| event.offset), Some(n));
         }
         let error = subscriber.next(TIMEOUT).unwrap_err();
-        assert!(matches!(error, Error::Corrupt { offset: 5, .. }), "{error}");
+        assert_matches!(error, Error::Corrupt { offset: 5, .. });
         assert_eq!((error.exit_code(), subscriber.position().offset), (4, 5));
         // After a repair it continues there.
         cluster.state().entries[1][middle] ^= 1;
@@ -354,7 +355,7 @@ fn entry_of_another_log_is_an_error() {
     cluster.state().entries[1] = foreign.bytes().to_vec();
     let mut subscriber = cluster.client().subscribe(StartAt::Earliest, "").unwrap();
     let error = read_offsets(&mut subscriber, 20).unwrap_err();
-    assert!(matches!(error, Error::Corrupt { offset: 6, .. }), "{error}");
+    assert_matches!(error, Error::Corrupt { offset: 6, .. });
 }
 
 #[test]
@@ -367,7 +368,7 @@ fn nodes_with_read_errors_are_skipped() {
     cluster.state().unreadable = vec![1, 2, 3];
     cluster.cut(3);
     let error = subscriber.next(TIMEOUT).unwrap_err();
-    assert!(matches!(error, Error::ReadFailed { offset: 21, .. }), "{error}");
+    assert_matches!(error, Error::ReadFailed { offset: 21, .. });
 }
 
 #[test]
@@ -388,7 +389,7 @@ fn random_bytes_are_an_error() {
     for bytes in [vec![0xff; 100], vec![0; 100], b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec()] {
         let cluster = Cluster::at(&[server_that_sends(bytes)]).unwrap();
         let error = cluster.subscribe(StartAt::Latest, "").unwrap_err();
-        assert!(matches!(error, Error::WrongPort { .. }), "{error}");
+        assert_matches!(error, Error::WrongPort { .. });
     }
 }
 
@@ -400,7 +401,7 @@ fn refusal_is_reported() {
     ServerMessage::HelloReply(refusal).encode(GroupId(0), &mut bytes);
     let client = Cluster::at(&[dead_address(), server_that_sends(bytes)]).unwrap();
     let error = client.with_timeout(Duration::from_millis(500)).subscribe(StartAt::Latest, "").unwrap_err();
-    assert!(matches!(&error, Error::NotAccepted { text, .. } if text == reason), "{error}");
+    assert_matches!(&error, Error::NotAccepted { text, .. } if text == reason);
     assert_eq!(error.exit_code(), 3);
 }
 

@@ -1,5 +1,7 @@
 //! The results of transactions that only a retry can get.
 
+use std::assert_matches;
+
 use super::fake::{FakeCluster, PRODUCER};
 use crate::base::ids::{Offset, Sequence};
 use crate::protocol::client::{AckKind, AckRun};
@@ -28,7 +30,7 @@ fn own_retry_is_no_duplicate() {
 fn duplicate_without_an_offset_is_an_unknown_result() {
     for kinds in [[AckKind::DuplicateId, AckKind::NotStored], [AckKind::DuplicateOffsetUnknown; 2]] {
         let error = commit(kinds, 0).unwrap_err();
-        assert!(matches!(error, Error::UnknownResult { .. }), "{error}");
+        assert_matches!(error, Error::UnknownResult { .. });
         assert!(error.to_string().contains("has forgotten"), "{error}");
     }
 }

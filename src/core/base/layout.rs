@@ -249,6 +249,8 @@ pub use layout;
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::LayoutError;
     use crate::base::bytes::ByteReader;
     use crate::base::ids::Term;
@@ -276,7 +278,7 @@ mod tests {
         };
         assert_eq!(sample.encode()[..18], *b"AB\x02\0\0\0\x2c\x01\0\0\0\0\0\0\0\0\x40\x01");
         assert_eq!(read(&sample.encode()).as_ref(), Ok(&sample));
-        assert!(matches!(read(&sample.encode()[..21]), Err(LayoutError::Short(_))));
+        assert_matches!(read(&sample.encode()[..21]), Err(LayoutError::Short(_)));
         assert_eq!(read_changed(1, b'C'), LayoutError::Damaged);
         assert_eq!(read_changed(2, 3), LayoutError::UnknownVersion(3));
         assert_eq!(read_changed(6, 0x2d), LayoutError::OutOfRange("count"));

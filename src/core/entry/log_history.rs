@@ -136,7 +136,7 @@ impl LogHistory {
         let is_valid = self.jumps.len() <= JUMPS_MAX
             && self.jumps.iter().all(|jump| jump.first < jump.next)
             && self.jumps.is_sorted_by(|one, later| one.index < later.index && one.next <= later.first);
-        is_valid.then_some(()).ok_or(EntryError::Malformed("the jumps of the offsets"))
+        is_valid.ok_or(EntryError::Malformed("the jumps of the offsets"))
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {

@@ -1,5 +1,7 @@
 //! Tests of layouts, chain, names and configurations, and helpers for the other tests of this module.
 
+use std::assert_matches;
+
 use super::{
     BatchAccumulator, BatchLimits, Configuration, Durability, ENTRY_MAGIC, ENTRY_VERSION_MAX, Entry,
     EntryError, EntryHeader, EntryKind, EventParts, Member, ProducerRef, SealContext, TRAILER_MAGIC, chain64,
@@ -220,11 +222,11 @@ fn pitfall_50_declared_entry_sizes_are_limited() {
         bytes[8..12].copy_from_slice(&total.to_le_bytes());
         reseal(&mut bytes);
         let error = EntryHeader::decode(&bytes).unwrap_err();
-        assert!(matches!(error, EntryError::TooLarge { .. } | EntryError::Malformed(_)), "{error}");
+        assert_matches!(error, EntryError::TooLarge { .. } | EntryError::Malformed(_));
     }
-    assert!(matches!(patched(&entry, 12, &u32::MAX.to_le_bytes()), Err(EntryError::Malformed(_))));
-    assert!(matches!(patched(&entry, 12, &0u32.to_le_bytes()), Err(EntryError::Malformed(_))));
-    assert!(matches!(patched(&entry, 70, &[1]), Err(EntryError::OutOfRange("event_count"))));
+    assert_matches!(patched(&entry, 12, &u32::MAX.to_le_bytes()), Err(EntryError::Malformed(_)));
+    assert_matches!(patched(&entry, 12, &0u32.to_le_bytes()), Err(EntryError::Malformed(_)));
+    assert_matches!(patched(&entry, 70, &[1]), Err(EntryError::OutOfRange("event_count")));
     // The header of a no-op whose sizes include a body.
     let mut bytes = encode_open_producer(&context(), "usgs").unwrap().bytes().to_vec();
     bytes[5] = EntryKind::Noop.code();
@@ -266,7 +268,7 @@ fn invalid_configurations_are_rejected() {
     // Reserved bytes; a second voter with the first one's id; a learner with a voter's id.
     let bad_bytes: [(usize, &[u8]); 5] = [(23, &[1]), (39, &[1]), (64, &[1]), (112, &[3]), (42, &[1])];
     for (at, value) in bad_bytes {
-        assert!(matches!(patched(&entry, 80 + at, value), Err(EntryError::Malformed(_))), "byte {at}");
+        assert_matches!(patched(&entry, 80 + at, value), Err(EntryError::Malformed(_)), "byte {at}");
     }
     for (at, value, field) in
         [(20, 0, "durability"), (20, 3, "durability"), (21, 0, "voter_count"), (21, 8, "voter_count")]
@@ -290,7 +292,7 @@ fn only_standby_nodes_need_the_new_version() {
     let bits = 80 + entry.header().body_bytes as usize - 7 * 4 - 1;
     assert_eq!(entry.bytes()[bits], 0b1010);
     for wrong in [0, 0b1_1010] {
-        assert!(matches!(patched(&entry, bits, &[wrong]), Err(EntryError::Malformed(_))), "{wrong:b}");
+        assert_matches!(patched(&entry, bits, &[wrong]), Err(EntryError::Malformed(_)), "{wrong:b}");
     }
 }
 
@@ -313,8 +315,8 @@ fn largest_configuration_round_trips() {
 fn invalid_open_producer_entries_are_rejected() {
     let entry = encode_open_producer(&context(), "usgs").unwrap();
     assert_eq!(patched(&entry, 80, &[5]), Err(EntryError::Malformed("open_producer ends early")));
-    assert!(matches!(patched(&entry, 80, &[3]), Err(EntryError::Malformed(_))));
-    assert!(matches!(patched(&entry, 84, &[1]), Err(EntryError::Malformed(_))));
+    assert_matches!(patched(&entry, 80, &[3]), Err(EntryError::Malformed(_)));
+    assert_matches!(patched(&entry, 84, &[1]), Err(EntryError::Malformed(_)));
     assert_eq!(patched(&entry, 89, &[0xff]), Err(EntryError::Name("is not UTF-8")));
     assert_eq!(encode_open_producer(&context(), ""), Err(EntryError::Name("is empty")));
 }
@@ -325,13 +327,13 @@ fn topics_and_names_are_validated() {
         assert_eq!(validate_topic(good), Ok(()), "{good}");
     }
     for bad in ["", "a b", "a\tb", "quakes*", "*", "a\u{7f}", "a\u{85}", "a\u{2003}b", &"t".repeat(256)] {
-        assert!(matches!(validate_topic(bad), Err(EntryError::Topic(_))), "{bad:?}");
+        assert_matches!(validate_topic(bad), Err(EntryError::Topic(_)), "{bad:?}");
     }
     for good in ["p", "two words", "*", "ü", &"p".repeat(255)] {
         assert_eq!(validate_name(good), Ok(()), "{good}");
     }
     for bad in ["", "a\nb", "\u{0}", &"p".repeat(256)] {
-        assert!(matches!(validate_name(bad), Err(EntryError::Name(_))), "{bad:?}");
+        assert_matches!(validate_name(bad), Err(EntryError::Name(_)), "{bad:?}");
     }
 }
 
@@ -393,19 +395,19 @@ fn invalid_events_are_rejected() {
         bytes[at..at + value.len()].copy_from_slice(value);
         parse_event(&bytes).map(|_| ()).unwrap_err()
     };
-    assert!(matches!(with(0, &u32::MAX.to_le_bytes()), EntryError::TooLarge { .. }));
-    assert!(matches!(with(4, &u32::MAX.to_le_bytes()), EntryError::TooLarge { .. }));
-    assert!(matches!(with(4, &[100]), EntryError::Malformed(_)));
+    assert_matches!(with(0, &u32::MAX.to_le_bytes()), EntryError::TooLarge { .. });
+    assert_matches!(with(4, &u32::MAX.to_le_bytes()), EntryError::TooLarge { .. });
+    assert_matches!(with(4, &[100]), EntryError::Malformed(_));
     assert_eq!(with(8, &[0; 8]), EntryError::OutOfRange("sequence"));
     assert_eq!(with(8, &[0xff; 8]), EntryError::OutOfRange("sequence"));
     assert_eq!(with(30, &[1]), EntryError::Malformed("the flags of an event are not zero"));
     assert_eq!(with(32, b"*"), EntryError::Topic("contains '*'"));
     assert_eq!(with(32, &[0xff]), EntryError::Topic("is not UTF-8"));
     assert_eq!(with(38, &[0]), EntryError::Name("is empty"));
-    assert!(matches!(with(38, &[200]), EntryError::Malformed(_)), "more input doesn't help here");
+    assert_matches!(with(38, &[200]), EntryError::Malformed(_), "more input doesn't help here");
     assert_eq!(with(last, &[1]), EntryError::Malformed("the padding of an event is not zero"));
     for length in 0..good.len() {
         let error = parse_event(&good[..length]).unwrap_err();
-        assert!(matches!(error, EntryError::Truncated { needed, left } if needed > left && left == length));
+        assert_matches!(error, EntryError::Truncated { needed, left } if needed > left && left == length);
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of the accumulator: when a batch is due, which events fit, and that events cost no allocation.
 
+use std::assert_matches;
+
 use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 
 use super::tests::{context, encoded, event, producer};
@@ -124,10 +126,10 @@ fn invalid_events_are_not_pushed() {
     let mut two = good.clone();
     two.extend_from_slice(&good);
     for bytes in [&[][..], &good[..good.len() - 8], &two] {
-        assert!(matches!(batch.push(0, producer(1, "p"), bytes), Err(EntryError::Malformed(_))));
+        assert_matches!(batch.push(0, producer(1, "p"), bytes), Err(EntryError::Malformed(_)));
     }
     let too_large = vec![0; EVENT_BYTES_MAX + 8];
-    assert!(matches!(batch.push(0, producer(1, "p"), &too_large), Err(EntryError::TooLarge { .. })));
+    assert_matches!(batch.push(0, producer(1, "p"), &too_large), Err(EntryError::TooLarge { .. }));
     for bad in [producer(0, "p"), producer(u64::MAX, "p"), producer(1, ""), producer(1, "\n")] {
         assert!(batch.push(0, bad, &good).is_err());
     }

@@ -1,5 +1,7 @@
 //! Tests that every kind of damage is detected and correctly reported to recovery.
 
+use std::assert_matches;
+
 use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 
 use super::seal::{finish, start};
@@ -20,12 +22,9 @@ fn every_changed_byte_is_detected() {
                 bytes[at] ^= flip;
                 let found = probe(&bytes);
                 if at < EntryHeader::BYTES {
-                    assert!(matches!(found, Probe::DamagedHeader(_)), "byte {at} ^ {flip:#x}: {found:?}");
+                    assert_matches!(found, Probe::DamagedHeader(_), "byte {at} ^ {flip:#x}: {found:?}");
                 } else {
-                    assert!(
-                        matches!(found, Probe::DamagedBody(unconfirmed, _) if unconfirmed == header),
-                        "byte {at} ^ {flip:#x}: {found:?}"
-                    );
+                    assert_matches!(found, Probe::DamagedBody(unconfirmed, _) if unconfirmed == header, "byte {at} ^ {flip:#x}: {found:?}");
                 }
                 bytes[at] ^= flip;
             }
@@ -45,9 +44,7 @@ fn pitfall_51_every_truncated_entry_is_detected() {
         for length in 0..bytes.len() {
             let cut = &bytes[..length];
             let error = EntryView::parse(cut).unwrap_err();
-            assert!(
-                matches!(error, EntryError::Truncated { needed, left } if needed > left && left == length)
-            );
+            assert_matches!(error, EntryError::Truncated { needed, left } if needed > left && left == length);
             match probe(cut) {
                 Probe::Zero => assert_eq!(length, 0),
                 Probe::DamagedHeader(_) => assert!((1..EntryHeader::BYTES).contains(&length)),
@@ -72,14 +69,12 @@ fn probe_distinguishes_all_cases_of_recovery() {
     assert_eq!(probe(&[]), Probe::Zero);
     assert_eq!(probe(&[0; 3]), Probe::Zero);
     assert_eq!(probe(&[0, 0, 0, 0, 0, 0, 0, 0, 9]), Probe::Zero);
-    assert!(matches!(probe(&[0, 0, 0, 0, 0, 0, 0, 9]), Probe::DamagedHeader(_)));
+    assert_matches!(probe(&[0, 0, 0, 0, 0, 0, 0, 9]), Probe::DamagedHeader(_));
 
     // A torn write: only the header reached the disk.
     let mut torn = bytes.clone();
     torn[EntryHeader::BYTES..].fill(0);
-    assert!(
-        matches!(probe(&torn), Probe::DamagedBody(header, EntryError::BodyCrc { .. }) if &header == entry.header())
-    );
+    assert_matches!(probe(&torn), Probe::DamagedBody(header, EntryError::BodyCrc { .. }) if &header == entry.header());
     // A torn write: only the header is missing.
     let mut torn = bytes.clone();
     torn[..EntryHeader::BYTES].fill(0);
@@ -87,8 +82,9 @@ fn probe_distinguishes_all_cases_of_recovery() {
 
     let mut newer = entry.bytes().to_vec();
     newer[4] = 2;
-    assert!(
-        matches!(probe(&newer), Probe::DamagedHeader(EntryError::HeaderCrc { .. })),
+    assert_matches!(
+        probe(&newer),
+        Probe::DamagedHeader(EntryError::HeaderCrc { .. }),
         "a damaged version must not count as a newer one"
     );
     reseal(&mut newer);
@@ -106,7 +102,7 @@ fn body_of_another_entry_is_detected() {
     let other = encode_noop(&SealContext { index: LogIndex(8), ..context() });
     let mut mixed = one.bytes().to_vec();
     mixed[EntryHeader::BYTES..].copy_from_slice(&other.bytes()[EntryHeader::BYTES..]);
-    assert!(matches!(probe(&mixed), Probe::DamagedBody(_, EntryError::Trailer("chain"))));
+    assert_matches!(probe(&mixed), Probe::DamagedBody(_, EntryError::Trailer("chain")));
 }
 
 #[test]
@@ -123,27 +119,27 @@ fn invalid_batches_are_rejected() {
     };
     assert_eq!(with(80, &[0]), EntryError::OutOfRange("producer_count"));
     assert_eq!(with(80, &[65]), EntryError::OutOfRange("producer_count"));
-    assert!(matches!(with(80, &[1]), EntryError::Malformed(_)));
-    assert!(matches!(with(80, &[3]), EntryError::Malformed(_)));
-    assert!(matches!(with(82, &[1]), EntryError::Malformed(_)));
-    assert!(matches!(with(84, &u32::MAX.to_le_bytes()), EntryError::Malformed(_)));
+    assert_matches!(with(80, &[1]), EntryError::Malformed(_));
+    assert_matches!(with(80, &[3]), EntryError::Malformed(_));
+    assert_matches!(with(82, &[1]), EntryError::Malformed(_));
+    assert_matches!(with(84, &u32::MAX.to_le_bytes()), EntryError::Malformed(_));
     assert!(!matches!(with(84, &0u32.to_le_bytes()), EntryError::Truncated { .. }));
     assert_eq!(with(88 + 24, &[2]), EntryError::OutOfRange("producer_slot"));
     assert_eq!(with(88 + 24, &[0xff, 0xff]), EntryError::OutOfRange("producer_slot"));
-    assert!(matches!(with(88 + 8, &[0; 8]), EntryError::OutOfRange("sequence")));
+    assert_matches!(with(88 + 8, &[0; 8]), EntryError::OutOfRange("sequence"));
     // An event count in the header that doesn't match the body.
-    assert!(matches!(with(64, &[2]), EntryError::Malformed(_)));
-    assert!(matches!(with(64, &[4]), EntryError::Malformed(_)));
+    assert_matches!(with(64, &[2]), EntryError::Malformed(_));
+    assert_matches!(with(64, &[4]), EntryError::Malformed(_));
     assert_eq!(with(producers_at, &[0; 8]), EntryError::OutOfRange("producer id"));
     assert_eq!(with(producers_at, &[0xff; 8]), EntryError::OutOfRange("producer id"));
     assert_eq!(with(producers_at + 8, &[0; 4]), EntryError::OutOfRange("producer epoch"));
     assert_eq!(with(producers_at + 12, &[0]), EntryError::Name("is empty"));
     assert_eq!(with(producers_at + 12, &[3]), EntryError::Malformed("the padding of a producer is not zero"));
-    assert!(matches!(with(producers_at + 13, &[1]), EntryError::Malformed(_)));
-    assert!(matches!(with(producers_at + 20, &[1]), EntryError::Malformed(_)));
+    assert_matches!(with(producers_at + 13, &[1]), EntryError::Malformed(_));
+    assert_matches!(with(producers_at + 20, &[1]), EntryError::Malformed(_));
     assert_eq!(with(producers_at + 16, &[0xff]), EntryError::Name("is not UTF-8"));
     assert_eq!(with(second_at, &[2]), EntryError::Malformed("a producer occurs twice in a batch"));
-    assert!(matches!(with(second_at + 12, &[255]), EntryError::Malformed(_)));
+    assert_matches!(with(second_at + 12, &[255]), EntryError::Malformed(_));
     // The second producer's only event is assigned to the first producer.
     let second_event = 88 + u32::from_le_bytes(entry.bytes()[88..92].try_into().unwrap()) as usize;
     assert_eq!(with(second_event + 24, &[0]), EntryError::Malformed("a producer in a batch has no events"));

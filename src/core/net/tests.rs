@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Read, Write};
@@ -338,10 +339,10 @@ fn bind_error_names_the_address() {
     let listener = bind_listener(local()).unwrap();
     let address = listener.local_addr().unwrap();
     let error = bind_listener(address).unwrap_err();
-    assert!(matches!(error, BindError::PortInUse { address: named } if named == address), "{error:?}");
+    assert_matches!(error, BindError::PortInUse { address: named } if named == address);
     assert!(error.to_string().contains(&address.to_string()));
     let foreign = bind_listener((Ipv4Addr::new(192, 0, 2, 1), 0).into()).unwrap_err();
-    assert!(matches!(foreign, BindError::NotOurs { .. }), "{foreign:?}");
+    assert_matches!(foreign, BindError::NotOurs { .. });
 }
 
 /// Polls until `done` returns true, for at most 5 s.

@@ -298,7 +298,7 @@ pub(super) fn visit_block(
         }
     });
     visited.map_err(|error| FileError::Damaged(error.to_string()))?;
-    is_ordered.then_some(()).ok_or_else(|| FileError::Damaged("a block has a wrong offset".to_owned()))
+    is_ordered.ok_or_else(|| FileError::Damaged("a block has a wrong offset".to_owned()))
 }
 
 /// The block that is being filled.

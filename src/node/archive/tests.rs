@@ -1,5 +1,6 @@
 //! An archive on a real disk, with small limits. It gets its events as pieces.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
@@ -137,7 +138,7 @@ impl Node {
     fn copy_from(&mut self, peer: &mut Self) {
         while let Some(request) = self.work() {
             let piece = peer.archive.read_piece(request).unwrap();
-            assert!(matches!(self.archive.take_piece(&piece), Step::Worked));
+            assert_matches!(self.archive.take_piece(&piece), Step::Worked);
         }
     }
 
@@ -180,7 +181,7 @@ impl Node {
             last_time_ns: last_second * NS_PER_S,
             runs: runs.take(),
         };
-        assert!(matches!(self.archive.take_piece(&piece), Step::Worked));
+        assert_matches!(self.archive.take_piece(&piece), Step::Worked);
         assert_eq!(self.work(), None);
     }
 
@@ -400,7 +401,7 @@ fn copy_proceeds_beside_erasures() {
         let piece = sender.archive.read_piece(request).unwrap();
         erased.insert(piece.span.first.0);
         node.erase(Erased::Key(piece.span.first.to_string().as_bytes()));
-        assert!(matches!(node.archive.take_piece(&piece), Step::Worked));
+        assert_matches!(node.archive.take_piece(&piece), Step::Worked);
         sender.archive.set_rules(Arc::new(node.rules()));
     }
     assert_eq!(node.names().len(), 3, "no draft has ended early");
@@ -420,13 +421,13 @@ fn piece_from_unsuitable_rules_is_refused() {
         let piece = sender.archive.read_piece(node.work().unwrap()).unwrap();
         node.change_rules(change);
         let request = node.work().unwrap();
-        assert!(matches!(node.archive.take_piece(&piece), Step::Idle));
+        assert_matches!(node.archive.take_piece(&piece), Step::Idle);
         assert!(sender.archive.read_piece(request).unwrap().span.is_empty());
     }
     let mut node = sender.new_peer();
     sender.erase(Erased::All);
     let from_later_rules = sender.archive.read_piece(node.work().unwrap()).unwrap();
-    assert!(matches!(node.archive.take_piece(&from_later_rules), Step::Idle));
+    assert_matches!(node.archive.take_piece(&from_later_rules), Step::Idle);
 }
 
 /// After a power loss, the files that it has just deleted could return.

@@ -1,5 +1,6 @@
 //! Runs meet in a store in memory, at each request. They are killed, lose answers, and their writes arrive late.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
@@ -186,6 +187,6 @@ fn backup_stays_valid_and_garbage_goes() {
 fn server_that_ignores_conditions_is_refused() {
     let store = Memory::default();
     store.0.lock().ignores_conditions = true;
-    assert!(matches!(run(&store), Err(StoreError::Unusable(_))));
+    assert_matches!(run(&store), Err(StoreError::Unusable(_)));
     assert!(store.0.lock().objects.is_empty());
 }

@@ -127,6 +127,8 @@ pub fn confine(command: &mut Command, cores: &[usize]) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::{CoresError, Division, parse_cores};
 
     #[test]
@@ -151,15 +153,9 @@ mod tests {
     #[test]
     fn each_spinning_thread_needs_a_core() {
         let refuse = |own, wanted, nodes, spinning| Division::new(own, wanted, nodes, spinning).unwrap_err();
-        assert!(matches!(
-            refuse(&[0, 1, 2], None, 3, 1),
-            CoresError::MachineTooSmall { needed: 3, found: 3 }
-        ));
-        assert!(matches!(refuse(&[0], None, 1, 0), CoresError::MachineTooSmall { needed: 1, found: 1 }));
-        assert!(matches!(
-            refuse(&[0, 1], Some(&[0]), 1, 4),
-            CoresError::ListTooShort { needed: 4, found: 1 }
-        ));
-        assert!(matches!(refuse(&[0, 1], Some(&[0, 1]), 1, 1), CoresError::NoneLeft));
+        assert_matches!(refuse(&[0, 1, 2], None, 3, 1), CoresError::MachineTooSmall { needed: 3, found: 3 });
+        assert_matches!(refuse(&[0], None, 1, 0), CoresError::MachineTooSmall { needed: 1, found: 1 });
+        assert_matches!(refuse(&[0, 1], Some(&[0]), 1, 4), CoresError::ListTooShort { needed: 4, found: 1 });
+        assert_matches!(refuse(&[0, 1], Some(&[0, 1]), 1, 1), CoresError::NoneLeft);
     }
 }

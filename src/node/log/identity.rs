@@ -290,6 +290,7 @@ fn write_first_segment<D: Disk>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::Path;
 
     use super::{Identity, IdentityError};
@@ -309,10 +310,10 @@ mod tests {
             bytes[at] = 1;
             let crc = crc32(&bytes[..IDENTITY_BYTES - 4]).to_le_bytes();
             bytes[IDENTITY_BYTES - 4..].copy_from_slice(&crc);
-            assert!(matches!(read(&bytes), Err(IdentityError::Corrupt { .. })), "reserved byte {at}");
+            assert_matches!(read(&bytes), Err(IdentityError::Corrupt { .. }), "reserved byte {at}");
         }
         for bytes in [&bytes[..IDENTITY_BYTES - 1], &[&bytes[..], &[0]].concat()] {
-            assert!(matches!(read(bytes), Err(IdentityError::Corrupt { .. })), "{} bytes", bytes.len());
+            assert_matches!(read(bytes), Err(IdentityError::Corrupt { .. }), "{} bytes", bytes.len());
         }
     }
 }

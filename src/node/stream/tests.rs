@@ -1,5 +1,7 @@
 //! Tests of [`Producers`].
 
+use std::assert_matches;
+
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::limits::PRODUCER_RUNS_MAX;
 
@@ -102,10 +104,7 @@ fn invalid_event_is_an_apply_error() {
     let mut table = before.clone();
     table.apply(&slept.entries[slept.entries.len() - 2].view()).unwrap();
     let error = table.apply(&late.view()).unwrap_err();
-    assert!(
-        matches!(error, ApplyError::Rule { rule: BrokenRule::Expired | BrokenRule::Unknown, .. }),
-        "{error}"
-    );
+    assert_matches!(error, ApplyError::Rule { rule: BrokenRule::Expired | BrokenRule::Unknown, .. });
 }
 
 #[test]
@@ -272,7 +271,7 @@ fn pitfall_43_retry_after_the_window_is_refused() {
     assert_eq!(later.check_open("p"), Ok(OpenPlan { existing: None, epoch: Epoch(1) }));
     let applied = later.apply(&reopened.view()).unwrap();
     let fresh = ProducerId(reopened.index().0);
-    assert!(matches!(applied, Applied::Opened(Opened { producer_id, .. }) if producer_id == fresh));
+    assert_matches!(applied, Applied::Opened(Opened { producer_id, .. }) if producer_id == fresh);
     assert_eq!(classify(&later, p, 1, 4), Admit::UnknownProducer, "the old id stays unknown");
     assert_eq!(classify(&later, fresh, 1, 1), Admit::Append);
 }
@@ -371,7 +370,7 @@ fn expired_producers_free_space() {
     producers.note_appended(&opened.view()).unwrap();
     assert_eq!(producers.check_open("d"), Err(too_many), "'a' is active");
     producers.apply(&late.view()).unwrap();
-    assert!(matches!(producers.apply(&opened.view()), Ok(Applied::Opened(_))));
+    assert_matches!(producers.apply(&opened.view()), Ok(Applied::Opened(_)));
     assert_eq!(producers.count(), 2);
     assert_eq!(producers.checksum(), producers.recompute_checksum());
 }

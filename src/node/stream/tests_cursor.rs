@@ -1,5 +1,7 @@
 //! Tests of topic filters and cursors.
 
+use std::assert_matches;
+
 use crate::base::ids::{Offset, ProducerId};
 use crate::entry::Entry;
 
@@ -47,7 +49,7 @@ fn invalid_filters_are_errors() {
         assert_eq!(TopicFilter::parse(text), Err(FilterError::StarInside(text.to_owned())));
     }
     for text in ["a b", "a\n", &"x".repeat(256), "a b*"] {
-        assert!(matches!(TopicFilter::parse(text), Err(FilterError::Topic { .. })), "{text}");
+        assert_matches!(TopicFilter::parse(text), Err(FilterError::Topic { .. }), "{text}");
     }
 }
 

@@ -170,6 +170,7 @@ fn unix_time_text(number: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::{SystemTime, UNIX_EPOCH};
 
     use super::{ReadFrom, parse_ago, parse_end_time, parse_time, unix_time_text};
@@ -183,12 +184,12 @@ mod tests {
         {
             assert_eq!(parse(text).unwrap(), ReadFrom::At(start));
         }
-        assert!(matches!(parse("1f:17").unwrap(), ReadFrom::At(StartAt::Position(_))));
+        assert_matches!(parse("1f:17").unwrap(), ReadFrom::At(StartAt::Position(_)));
         let position = "1f:17".parse().unwrap();
         let passing = super::Passing { before: super::Offset(18), rules_index: super::LogIndex(5) };
         let bookmark = super::Bookmark { position, passing }.to_string();
         assert_eq!(parse(&bookmark).unwrap(), ReadFrom::Passing(StartAt::Position(position), passing));
-        assert!(matches!(parse("-10m").unwrap(), ReadFrom::Time(_)));
+        assert_matches!(parse("-10m").unwrap(), ReadFrom::Time(_));
         for bad in [
             "",
             "0",

@@ -5,6 +5,7 @@
 //!
 //! The seed decides the steps. The node decides offsets, times, and where its files end; the model takes these as facts.
 
+use std::assert_matches;
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
@@ -243,7 +244,7 @@ impl History {
         let mut outdated = write.clone();
         outdated.require(TABLE, "absent", Some(1));
         let refused = transactions.commit(&outdated);
-        assert!(matches!(refused, Err(Error::Conflict { .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::Conflict { .. }));
         for is_duplicate in [false, true] {
             let committed = transactions.commit(&write).expect("a leader");
             assert_eq!((committed.offset, committed.is_duplicate), (first_offset, is_duplicate));

@@ -4,6 +4,7 @@
 
 mod programs;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::fd::AsFd;
@@ -187,7 +188,7 @@ fn repeated_sequences_need_the_same_calls() {
         caller.call(Event::new("orders", body)).unwrap();
     }
     let other = repeat_from(2).call(Event::new("orders", "rum"));
-    assert!(matches!(other, Err(Error::SequenceReused { first: 2, .. })), "{other:?}");
+    assert_matches!(other, Err(Error::SequenceReused { first: 2, .. }));
 
     // The second call has confirmed the first reply. Its attribute for that differs in this repetition.
     let mut caller = repeat_from(1);
@@ -195,7 +196,7 @@ fn repeated_sequences_need_the_same_calls() {
         caller.send(Event::new("orders", body)).unwrap();
     }
     let [first, second, third] = poll_all(&mut caller).try_into().unwrap();
-    assert!(matches!(first, Err(Error::ReplyForgotten { sequence: 1, offset: Some(1), .. })), "{first:?}");
+    assert_matches!(first, Err(Error::ReplyForgotten { sequence: 1, offset: Some(1), .. }));
     assert!(second.as_ref().unwrap().is_duplicate);
     assert_eq!([text(second), text(third)], ["2 milk", "3 sugar"]);
 }
@@ -321,7 +322,7 @@ fn calls_need_a_service() {
 fn call_with_an_internal_topic_is_rejected() {
     let cluster = start_desk(1, |_| ());
     let called = open(&connect(&cluster)).call(Event::new("tercet.erasures", "tea"));
-    assert!(matches!(called, Err(Error::Rejected { .. })), "{called:?}");
+    assert_matches!(called, Err(Error::Rejected { .. }));
 }
 
 #[test]
@@ -354,6 +355,6 @@ fn calls_need_both_permissions() {
         }
         assert_eq!(Vec::from_iter(caller.poll(LIMIT).unwrap().map(text)), [format!("{count} tea")]);
         let refused = caller.poll(LIMIT).map(drop).unwrap_err();
-        assert!(matches!(refused, Error::Refused { .. }), "{refused}");
+        assert_matches!(refused, Error::Refused { .. });
     }
 }

@@ -1,5 +1,6 @@
 //! Topics that are kept for longer than the log.
 
+use std::assert_matches;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -130,7 +131,7 @@ fn readers_pass_from_the_archive_to_the_log() {
 
     assert_orders(&cluster, &orders);
     assert_eq!(nodes.offset_since_in(&["orders.new"], time), Ok(orders[2].0));
-    assert!(matches!(nodes.offset_since_in(&["orders.*", "prices"], time), Err(Error::TimeTrimmed { .. })));
+    assert_matches!(nodes.offset_since_in(&["orders.*", "prices"], time), Err(Error::TimeTrimmed { .. }));
     assert_eq!(nodes.consumer_status("mailer").unwrap().deleted_unread, 0);
     let lines =
         tercet(&cluster, "subscribe --consumer mailer --topic orders.* --count 3 --json").json_lines();
@@ -138,7 +139,7 @@ fn readers_pass_from_the_archive_to_the_log() {
     let mut consumer = nodes.consumer("audit", StartAt::Earliest, "stock").unwrap();
     assert_eq!(changes.map(|_| consumer.next(LIMIT).unwrap().unwrap().offset), changes);
     let mixed = nodes.subscribe_to(StartAt::Offset(1), &["orders.*", "prices"]);
-    assert!(matches!(mixed.and_then(|mut it| it.next(LIMIT).map(drop)), Err(Error::Trimmed { .. })));
+    assert_matches!(mixed.and_then(|mut it| it.next(LIMIT).map(drop)), Err(Error::Trimmed { .. }));
     let topics = tercet(&cluster, "topic list --json").json();
     assert_eq!(
         (&topics["topics"][0]["name"], &topics["topics"][0]["events"]),
@@ -200,10 +201,7 @@ fn last_copy_is_given_up_only_on_request() {
     let older = tercet(&cluster, "subscribe --topic orders.* --from 1 --until-end").expect_code(1);
     assert_eq!(older.text(), "order of old-key\n");
     let since = client(&cluster).offset_since_in(&["orders.*"], SystemTime::UNIX_EPOCH + LIMIT);
-    assert!(
-        matches!(since, Err(Error::TimeTrimmed { first_offset, .. }) if first_offset == orders[2].0),
-        "{since:?}"
-    );
+    assert_matches!(since, Err(Error::TimeTrimmed { first_offset, .. }) if first_offset == orders[2].0);
 }
 
 #[test]
@@ -271,7 +269,7 @@ fn shorter_rule_deletes_old_events() {
     wait_for("the deletion", || (!has_text(&cluster.nodes[0].data_dir, "old-key")).then_some(()));
     let from_start = client(&cluster).subscribe(StartAt::Offset(1), "orders.*");
     let first = from_start.and_then(|mut subscriber| subscriber.next(Duration::from_secs(1)).map(drop));
-    assert!(matches!(first, Err(Error::Trimmed { .. })), "{first:?}");
+    assert_matches!(first, Err(Error::Trimmed { .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Readers get all that is stored, also beside deleted and lost events. The model in `tests/clients` checks this for all doors.
 
+use std::assert_matches;
 use std::io::Write;
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -247,7 +248,7 @@ fn refused_creation_leaves_no_partition() {
     });
     let nodes = client(&cluster);
     let open = |name| nodes.shared_consumer(name, StartAt::Latest, "").map(drop).unwrap_err();
-    assert!(matches!(open("large"), Error::TooManyProducers { .. }));
+    assert_matches!(open("large"), Error::TooManyProducers { .. });
     nodes.publisher("taken*30").unwrap().publish(Event::new("orders", "tea")).unwrap();
     assert!(open("taken").to_string().contains("'taken*30'"));
     assert_eq!(nodes.consumers().unwrap().len(), 0);

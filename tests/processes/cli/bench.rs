@@ -1,5 +1,6 @@
 //! `tercet bench` with a cluster of its own, and the files that it writes.
 
+use std::assert_matches;
 use std::fs;
 
 use crate::cluster::{DISK_STALL_LIMIT_S, Running, run, run_with_own_nodes, spawn_program, tercet, wait_for};
@@ -15,7 +16,7 @@ fn bench(arguments: &[&str], dir: &std::path::Path) -> Value {
     let common = ["bench", "--size", "100", "--output", output, "--json"];
     let ended = run_with_own_nodes(&[&common[..], arguments].concat());
     // A busy machine may miss the rate. Then the command reports it and returns 1.
-    assert!(matches!(ended.code, Some(0 | 1)), "{ended:?}");
+    assert_matches!(ended.code, Some(0 | 1), "{ended:?}");
     let printed = ended.json();
     let written = fs::read(dir.join("result.json")).expect("a result");
     let written: Value = serde_json::from_slice(&written).expect("JSON");

@@ -1,5 +1,6 @@
 //! Clusters with the same settings are different clusters for their clients.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tercet::{Cluster, Error, Event, Position, StartAt, Subscriber, Transaction};
@@ -37,7 +38,7 @@ fn running_clients_refuse_a_new_cluster() {
             Ok(Some(event)) => assert_eq!(event.body, b"production"),
             Ok(None) => {}
             Err(error) => {
-                assert!(matches!(error, Error::WrongCluster { .. }), "{error}");
+                assert_matches!(error, Error::WrongCluster { .. });
                 break;
             }
         }
@@ -60,9 +61,9 @@ fn saved_position_is_refused_by_a_new_cluster() {
     nodes.format_again();
     let current = read_events(&cluster, 30).position();
     let error = cluster.subscribe(StartAt::Position(saved), "").unwrap_err();
-    assert!(matches!(error, Error::WrongPosition { .. }), "{error}");
+    assert_matches!(error, Error::WrongPosition { .. });
     let error = cluster.subscribe(StartAt::Position(Position { offset: 32, ..current }), "").unwrap_err();
-    assert!(matches!(error, Error::BeyondEnd { last_offset: 30, .. }), "{error}");
+    assert_matches!(error, Error::BeyondEnd { last_offset: 30, .. });
 }
 
 fn assert_refused(servers: &str, version: u64) {

@@ -1,5 +1,6 @@
 //! Events with ids are stored once, whoever publishes them.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tercet::{Ack, Cluster, Error, Event, Publisher};
@@ -89,7 +90,7 @@ fn client_cannot_suppress_the_events_of_another() {
     use_certificate(Some(dir.path().join("shop.pem")));
     assert_eq!(publish_lines(&cluster, "{\"id\":42}\n").expect_code(0).json()["duplicates"], 0);
     let error = try_publish(&mut open("shop"), "t", "shop/42").expect_err("another body");
-    assert!(matches!(error, Error::IdReused { offset: Some(2), .. }), "{error}");
+    assert_matches!(error, Error::IdReused { offset: Some(2), .. });
 }
 
 #[test]
@@ -439,12 +440,12 @@ fn refused_event_leaves_a_shared_publisher_usable() {
     std::thread::scope(|scope| {
         scope.spawn(|| (0..200).for_each(|_| shared.flush().expect("the refusals belong to `publish`")));
         for _ in 0..200 {
-            assert!(matches!(shared.publish(order("ben")), Err(Error::IdReused { offset: Some(1), .. })));
+            assert_matches!(shared.publish(order("ben")), Err(Error::IdReused { offset: Some(1), .. }));
         }
     });
     let sequence = shared.send(order("ben")).expect("a leader");
     assert_eq!(shared.publish(Event::new("t", "next")).expect("a leader").offset, Some(2));
-    assert!(matches!(shared.close(), Err(Error::IdReused { sequence: refused, .. }) if refused == sequence));
+    assert_matches!(shared.close(), Err(Error::IdReused { sequence: refused, .. }) if refused == sequence);
 }
 
 #[test]

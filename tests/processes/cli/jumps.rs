@@ -1,5 +1,6 @@
 //! After a restore or an accepted loss, offsets jump forward. So an offset names one event for ever.
 
+use std::assert_matches;
 use std::fs;
 use std::time::Duration;
 
@@ -57,9 +58,7 @@ fn reader_of_lost_events_learns_where_to_continue() {
 
     let error = client(&cluster).subscribe(StartAt::Offset(21), "").expect_err("a loss");
     assert_eq!(error.kind(), ErrorKind::DataLoss);
-    assert!(
-        matches!(error, Error::EventsLost { offset: 21, skipped: Some(skipped), .. } if skipped == (11..first_new))
-    );
+    assert_matches!(error, Error::EventsLost { offset: 21, skipped: Some(skipped), .. } if skipped == (11..first_new));
 }
 
 #[test]
@@ -101,11 +100,11 @@ fn versions_and_tokens_grow_across_two_restores_of_one_backup() {
         assert!(version > old_token && token > version, "{version} and {token} after {old_token}");
 
         let mut table = client(&cluster).table("t").unwrap();
-        assert!(matches!(table.put_if("balance", "0", Some(old_version)), Err(Error::Conflict { .. })));
+        assert_matches!(table.put_if("balance", "0", Some(old_version)), Err(Error::Conflict { .. }));
         let mut transaction = Transaction::new();
         transaction.require("t", "balance", Some(old_version));
         transaction.put("t", "balance", "0");
-        assert!(matches!(client(&cluster).transactions().commit(&transaction), Err(Error::Conflict { .. })));
+        assert_matches!(client(&cluster).transactions().commit(&transaction), Err(Error::Conflict { .. }));
         tercet(&cluster, &format!("table put t balance 0 --if-offset {old_version}")).expect_code(1);
         assert_eq!(table.get("balance").unwrap().unwrap().value, b"5");
         old_version = version;
@@ -250,7 +249,7 @@ fn returning_node_serves_no_given_up_event() {
     let error = wait_for("an error", || {
         running.next(Duration::from_millis(50)).map(|event| assert!(event.is_none())).err()
     });
-    assert!(matches!(error, Error::EventsLost { .. }), "{error}");
+    assert_matches!(error, Error::EventsLost { .. });
     // The new log then begins after the end of node 3's log, so that node can't compare them.
     let last = publish(&client(&cluster), "other", &["filler"; 40]);
     wait_for("retention", || (client(&cluster).archive_state().ok()?.log_start.0 > last).then_some(()));

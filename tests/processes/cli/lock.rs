@@ -1,5 +1,6 @@
 //! `tercet lock`, and the lock of the library.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -49,7 +50,7 @@ fn delete_if_unreleased(cluster: &TestCluster, ended: &CommandOutput) {
     if ended.stderr.contains("is not confirmed") {
         let token = ended.text().trim().parse().expect("a token");
         let deleted = client(cluster).table("locks").expect("a name").delete_if("job", token);
-        assert!(matches!(deleted, Ok(_) | Err(Error::Conflict { .. })), "{deleted:?}");
+        assert_matches!(deleted, Ok(_) | Err(Error::Conflict { .. }));
     }
 }
 
@@ -118,7 +119,7 @@ fn taken_lock_runs_no_command() {
     let held = locks.lock("job", 10 * LIMIT, Duration::ZERO).expect("a leader").expect("a free lock");
     lock(&cluster, &["--wait", "0"], "echo ran").wait().expect_code(1).expect_line("another program has");
     assert!(locks.lock("job", LIMIT, Duration::from_millis(10)).expect("a leader").is_none());
-    assert!(matches!(locks.lock("job", Duration::from_millis(99), LIMIT), Err(Error::BadName(_))));
+    assert_matches!(locks.lock("job", Duration::from_millis(99), LIMIT), Err(Error::BadName(_)));
     let waiting = lock(&cluster, &[], "echo ran");
     assert!(held.is_held() && held.release().is_ok() && !held.is_held());
     assert_eq!(waiting.wait().expect_code(0).text(), "ran\n");
@@ -273,7 +274,7 @@ fn holder_learns_of_a_loss_without_the_cluster() {
     cluster.nodes[0].kill();
     assert!(held.wait_until_lost(LIMIT));
     cluster.nodes[0].start();
-    assert!(matches!(held.release(), Err(Error::LockLost { .. })));
+    assert_matches!(held.release(), Err(Error::LockLost { .. }));
     let next = locks.lock("job", LIMIT, LIMIT).expect("a leader").expect("it has expired");
     assert!(next.token() > held.token() && !held.is_held());
 }

@@ -1,5 +1,6 @@
 //! What clients may do that are no administrators.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -66,7 +67,7 @@ impl RawClient {
         let hello =
             ClientHello { offer: ProtocolOffer::OURS, cluster_id: ClusterId(0), purpose, name: "raw" };
         client.ask(&ClientMessage::Hello(hello), |answer| {
-            assert!(matches!(answer, ServerMessage::HelloReply(_)), "{answer:?}");
+            assert_matches!(answer, ServerMessage::HelloReply(_));
         });
         client
     }
@@ -168,14 +169,14 @@ fn forbidden_messages_change_nothing() {
             });
         }
         control.ask(&ClientMessage::Ping { request_id }, |answer| {
-            assert!(matches!(answer, ServerMessage::Pong { .. }));
+            assert_matches!(answer, ServerMessage::Pong { .. });
         });
     }
 
     let mut publisher = RawClient::connect(server, dir.path().join("some.pem"), Purpose::Publisher);
     let open = ClientMessage::OpenProducer { request_id, name: "victim", is_anonymous: false };
     publisher.ask(&open, |answer| {
-        assert!(matches!(answer, ServerMessage::RequestError { code: RequestErrorCode::NotAllowed, .. }));
+        assert_matches!(answer, ServerMessage::RequestError { code: RequestErrorCode::NotAllowed, .. });
     });
     // First a topic is forbidden, then the producer.
     for events in [[event("out", 1), event("in.a", 2)], [event("out", 2), event("out", 3)]] {
@@ -237,7 +238,7 @@ fn events_of_other_topics_are_not_sent() {
     let bytes = [event("secret", 1), event("in.a", 2), event("in.b", 3), event("secret", 4)].concat();
     let publish = Publish { producer_id, epoch, event_count: 4, bytes: &bytes };
     owner.ask(&ClientMessage::Publish(publish), |answer| {
-        assert!(matches!(answer, ServerMessage::PublishAck(_)), "{answer:?}");
+        assert_matches!(answer, ServerMessage::PublishAck(_));
     });
     let mut subscriber = RawClient::connect(server, dir.path().join("some.pem"), Purpose::Subscriber);
     let subscribe = Subscribe {
@@ -248,7 +249,7 @@ fn events_of_other_topics_are_not_sent() {
         mode: SubscribeMode::Complete,
     };
     subscriber.ask(&ClientMessage::Subscribe(subscribe), |answer| {
-        assert!(matches!(answer, ServerMessage::Subscribed { .. }), "{answer:?}");
+        assert_matches!(answer, ServerMessage::Subscribed { .. });
     });
     subscriber.receive(|answer| {
         let ServerMessage::Events(events) = answer else { panic!("{answer:?}") };
@@ -327,7 +328,7 @@ fn clients_get_exactly_what_their_patterns_allow() {
             let subscriber = client(name).subscribe(StartAt::Earliest, &filter);
             if !read.iter().any(covers) {
                 let refused = subscriber.map(|_| ());
-                assert!(matches!(refused, Err(Error::Refused { .. })), "{name} reads {filter}: {refused:?}");
+                assert_matches!(refused, Err(Error::Refused { .. }), "{name} reads {filter}: {refused:?}");
                 continue;
             }
             let mut subscriber = subscriber.expect("a node");
@@ -463,5 +464,5 @@ fn consumers_follow_the_same_rules() {
     publish_to("billing/allowed", "paid").expect("an allowed topic");
     let refused = publish_to("billing/forbidden", "secret");
     let text = "'billing' may not publish to 'secret'; change the clients file of the nodes";
-    assert!(matches!(&refused, Err(Error::Refused { text: why, .. }) if why == text), "{refused:?}");
+    assert_matches!(&refused, Err(Error::Refused { text: why, .. }) if why == text);
 }

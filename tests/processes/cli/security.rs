@@ -1,5 +1,6 @@
 //! Nodes with certificates.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -123,7 +124,7 @@ fn refused_certificates_are_explained() {
     let error = |file: Option<PathBuf>| {
         use_certificate(file);
         let ended = run_with(&["publish", "--topic", "t", "--servers", &server], b"a\n");
-        assert!(matches!(ended.code, Some(1 | 2)), "{ended:?}");
+        assert_matches!(ended.code, Some(1 | 2), "{ended:?}");
         let text = ended.stderr.replace(&server, "node").replace(&files.path().display().to_string(), "dir");
         let text = text.trim_end().strip_suffix("; no line was published").unwrap_or(text.trim_end());
         text.strip_prefix("tercet: ").expect("the name of the program").to_owned()

@@ -1,5 +1,6 @@
 //! Tables with real nodes: the commands, their limits and permissions, and what survives.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use serde_json::json;
@@ -160,8 +161,8 @@ fn rows_outlive_their_events() {
     let mut watcher = rows.watch("").expect("a leader");
     let deleted = rows.delete_if("old", offset).expect("the same version");
     let mut next = || wait_for("a change", || watcher.next(Duration::from_secs(1)).expect("a node"));
-    assert!(matches!(next(), Change::Put(row) if row.offset == offset));
-    assert!(matches!(next(), Change::CaughtUp { offset } if offset < deleted));
+    assert_matches!(next(), Change::Put(row) if row.offset == offset);
+    assert_matches!(next(), Change::CaughtUp { offset } if offset < deleted);
     assert_eq!(next(), Change::Delete { key: b"old".to_vec(), offset: deleted });
 }
 
@@ -193,7 +194,7 @@ fn dead_letters_change_no_table() {
     assert_eq!(printed(&cluster, "get t k"), "new");
     let mut consumer = client(&cluster).consumer("c", StartAt::Earliest, "t").expect("a leader");
     let changes = [(); 2].map(|()| consumer.next(LIMIT).expect("a leader").and_then(|event| event.change()));
-    assert!(matches!(&changes[1], Some(tercet::Change::Put(row)) if row.value == b"old"), "{changes:?}");
+    assert_matches!(&changes[1], Some(tercet::Change::Put(row)) if row.value == b"old", "{changes:?}");
 }
 
 #[test]
@@ -207,7 +208,7 @@ fn commands_protect_a_consumers_state() {
     let mut consumer = totals.consumer("sums", StartAt::Earliest, &["orders"]).expect("a leader");
     let (_, mut outputs) = consumer.begin(LIMIT).expect("a node").expect("the order");
     outputs.put("totals", "k", "lost").expect("a row");
-    assert!(matches!(outputs.get("other", "k"), Err(Error::BadName(_))));
+    assert_matches!(outputs.get("other", "k"), Err(Error::BadName(_)));
     consumer.commit(outputs).expect("a failed attempt");
     let (_, mut outputs) = consumer.begin(LIMIT).expect("a node").expect("the order again");
     assert_eq!(outputs.get("totals", "k").expect("a leader"), None);
@@ -355,9 +356,7 @@ fn watcher_receives_only_its_keys() {
     let mut watcher = rows.watch("EUR").expect("a leader");
     let offsets = ["USD", "EUR1"].map(|key| rows.put(key, "1").expect("a leader"));
     let mut next = || wait_for("a change", || watcher.next(Duration::from_secs(1)).expect("a node"));
-    assert!(
-        matches!([next(), next()], [Change::CaughtUp { .. }, Change::Put(row)] if row.offset == offsets[1])
-    );
+    assert_matches!([next(), next()], [Change::CaughtUp { .. }, Change::Put(row)] if row.offset == offsets[1]);
     // Whole entries would also have the other keys.
     assert_eq!(counter(&cluster, "delivery_entries_delivered"), 0);
 }

@@ -1,5 +1,6 @@
 //! Rows that expire and delayed events, with real nodes. The simulator checks that no timer is early.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -49,7 +50,7 @@ fn rows_expire_unless_they_are_put_again() {
     let cluster = TestCluster::start(1);
     printed(&cluster, "put quotes kept 1 --expire 1h");
     let left = table(&cluster, "get quotes kept --json").json()["expires_in_ms"].as_u64();
-    assert!(matches!(left, Some(1..=3_600_000)), "{left:?}");
+    assert_matches!(left, Some(1..=3_600_000));
     printed(&cluster, "put quotes kept 2");
     printed(&cluster, "put quotes later 3 --expire-at 2090-01-01T00:00:00Z");
     let mut quotes = client(&cluster).table("quotes").expect("a name");
@@ -59,7 +60,7 @@ fn rows_expire_unless_they_are_put_again() {
     let deleted = |offset| Change::Delete { key: b"short".to_vec(), offset };
     for (time, offset) in [("--expire 1ms", 5), ("--expire-at 2001-01-01T00:00:00Z", 7)] {
         printed(&cluster, &format!("put quotes short 4 --if-absent {time}"));
-        assert!(matches!(next(), (Change::Put(row), false) if row.expiry.is_some()));
+        assert_matches!(next(), (Change::Put(row), false) if row.expiry.is_some());
         assert_eq!(next(), (deleted(offset), true));
     }
     quotes.delete("short").expect("a leader");
@@ -120,7 +121,7 @@ fn bad_times_store_nothing() {
     }
     let row = Event::new("t", "v").with_attributes(&[("key", b"k"), ("tercet.row", b"put t")]);
     let refused = client(&cluster).publisher("p").expect("a leader").publish_later(row, Due::after(HOUR));
-    assert!(matches!(refused, Err(Error::BadName(text)) if text.contains("a row can't be delayed")));
+    assert_matches!(refused, Err(Error::BadName(text)) if text.contains("a row can't be delayed"));
     let totals = client(&cluster).table("totals").expect("a name");
     let _consumer = totals.consumer("sums", StartAt::Earliest, &["orders"]).expect("a leader");
     assert!(table(&cluster, "put totals k v --expire 1s").expect_code(2).stderr.contains("can't expire"));

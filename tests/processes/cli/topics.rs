@@ -1,5 +1,6 @@
 //! Topic lists: `tercet topic list`, and consumers whose unread events are deleted.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -150,7 +151,7 @@ fn consumer_stops_only_for_its_own_deleted_events() {
     }
     for filter in ["", "ticks"] {
         let refused = client(&servers).subscribe(StartAt::Offset(2), filter);
-        assert!(matches!(refused, Err(Error::Trimmed { asked: 2, .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::Trimmed { asked: 2, .. }));
     }
 
     cluster.nodes[0].stop();

@@ -3,6 +3,7 @@
 mod bank;
 mod requests;
 
+use std::assert_matches;
 use std::sync::Barrier;
 use std::time::Duration;
 
@@ -96,7 +97,7 @@ fn all_kinds_of_writes_share_one_entry() {
         write.cancel("due", "old");
         write.send_later(Event::new("due", ""), Due::after(HOUR).named("new"));
     });
-    assert!(matches!(stored, Ok(Committed { offset: 3, is_duplicate: false, .. })), "{stored:?}");
+    assert_matches!(stored, Ok(Committed { offset: 3, is_duplicate: false, .. }));
     let listed = rows.list("").expect("a leader").into_iter().map(|row| (row.offset, row.expiry.is_some()));
     assert_eq!(Vec::from_iter(listed), [(5, false), (6, true)]);
     let timers = client.timers().list("due", 10).expect("a leader");
@@ -220,9 +221,9 @@ fn plain_events_and_transactions_share_ids() {
         transactions.commit(&write).map(|stored| (stored.offset, stored.is_duplicate))
     };
     assert!(!publish("a").expect("a leader").is_duplicate);
-    assert!(matches!(commit_with("a"), Err(Error::IdReused { offset: Some(1), .. })));
+    assert_matches!(commit_with("a"), Err(Error::IdReused { offset: Some(1), .. }));
     assert_eq!(commit_with("b"), Ok((2, false)));
-    assert!(matches!(publish("b"), Err(Error::IdReused { offset: Some(2), .. })));
+    assert_matches!(publish("b"), Err(Error::IdReused { offset: Some(2), .. }));
     let mut same = build(|write| write.send(event));
     same.id("a");
     assert_eq!(transactions.commit(&same).map(|stored| (stored.offset, stored.is_duplicate)), Ok((1, true)));
@@ -252,7 +253,7 @@ fn version_from_before_a_restore_is_refused() {
     assert_error(commit(&subscribed, withdraw), "the cluster was restored");
     let new = connect(&cluster);
     assert_eq!(version_of(&mut open(&new, "t"), "k"), new_version);
-    assert!(matches!(commit(&new, withdraw), Err(Error::Conflict { .. })));
+    assert_matches!(commit(&new, withdraw), Err(Error::Conflict { .. }));
 
     let reader = connect(&cluster);
     version_of(&mut open(&reader, "t"), "k");
@@ -358,7 +359,7 @@ fn each_part_needs_its_permission() {
     assert_error(commit_with(|write| write.send(Event::new("fills", ""))), "may not publish to 'fills'");
     assert_error(commit_with(|write| write.cancel("due", "k")), "may not publish to 'due'");
     assert_error(commit_with(|write| write.id("other/1")), "may not use the id");
-    assert!(matches!(commit_with(|_| ()), Ok(Committed { offset: 1, is_duplicate: false, .. })));
+    assert_matches!(commit_with(|_| ()), Ok(Committed { offset: 1, is_duplicate: false, .. }));
 }
 
 #[test]
@@ -442,7 +443,7 @@ fn condition_that_guards_nothing_is_refused() {
         })
     };
     let error = open_account(false).expect_err("no row");
-    assert!(matches!(&error, Error::BadName(text) if text.contains("use `put`")), "{error}");
+    assert_matches!(&error, Error::BadName(text) if text.contains("use `put`"));
     let delayed =
         |write: &mut Transaction| write.send_later(Event::new("accounts", "opened"), Due::after(HOUR));
     let other_row = |write: &mut Transaction| {
@@ -460,7 +461,7 @@ fn condition_that_guards_nothing_is_refused() {
     });
     assert_eq!(elsewhere.map(|committed| committed.offset), Ok(1));
     assert_eq!(open_account(true).map(|committed| committed.offset), Ok(2));
-    assert!(matches!(open_account(true), Err(Error::Conflict { .. })));
+    assert_matches!(open_account(true), Err(Error::Conflict { .. }));
 }
 
 #[test]
@@ -495,5 +496,5 @@ fn busy_topic_shortens_no_id_of_another_topic() {
     (0..40).for_each(|id| assert_eq!(commit_to(&id.to_string(), &["audit"]), Ok((3 + id, false))));
     assert_eq!(commit_to("d1", &["audit", "transfers"]), Ok((1, true)));
     let event = Event::new("transfers", "").with_attributes(&[("tercet.id", b"d1")]);
-    assert!(matches!(client.publisher("p").expect("a leader").publish(event), Err(Error::IdReused { .. })));
+    assert_matches!(client.publisher("p").expect("a leader").publish(event), Err(Error::IdReused { .. }));
 }

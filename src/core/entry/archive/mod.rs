@@ -265,7 +265,7 @@ impl ArchiveRules {
             && self.lost.is_sorted_by(|one, next| one.next <= next.first)
             && self.index.0 <= COUNTER_MAX
             && (self.index > LogIndex::ZERO || *self == Self::default());
-        is_valid.then_some(()).ok_or(EntryError::Malformed("the rules of the archive"))
+        is_valid.ok_or(EntryError::Malformed("the rules of the archive"))
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {

@@ -1,5 +1,7 @@
 //! The rules for single messages. Tests with random messages are in `tests.rs`.
 
+use std::assert_matches;
+
 use super::tests::raw_frame;
 use super::{
     ACK_RUNS_MAX, AckKind, AckRun, ChangeKind, ClientMessage, Entries, EntriesError, EventsError, List,
@@ -16,7 +18,7 @@ fn errors_name_unknown_and_reserved_kinds() {
         let bytes = raw_frame(kind, b"", b"");
         let frame = split_frame(&bytes).unwrap().unwrap().0;
         let error = ClientMessage::decode(frame).unwrap_err();
-        assert!(matches!(error, ProtocolError::UnexpectedKind { kind: found, .. } if found == kind));
+        assert_matches!(error, ProtocolError::UnexpectedKind { kind: found, .. } if found == kind);
         assert!(error.to_string().contains(name), "{error}");
         assert!(ServerMessage::decode(frame).is_err());
     }
@@ -26,7 +28,7 @@ fn errors_name_unknown_and_reserved_kinds() {
 fn hello_with_wrong_magic_is_rejected() {
     let bytes = raw_frame(kind::CLIENT_HELLO, b"GET / HTTP/1.1\r\n", b"");
     let error = ClientMessage::decode(split_frame(&bytes).unwrap().unwrap().0).unwrap_err();
-    assert!(matches!(error, ProtocolError::BadMagic { .. }), "{error:?}");
+    assert_matches!(error, ProtocolError::BadMagic { .. });
 }
 
 #[test]
@@ -35,14 +37,14 @@ fn pitfall_50_counts_in_messages_are_limited() {
     fixed.put_u16(ACK_RUNS_MAX as u16 + 1);
     let bytes = raw_frame(kind::PUBLISH_ACK, &fixed, b"");
     let error = ServerMessage::decode(split_frame(&bytes).unwrap().unwrap().0).unwrap_err();
-    assert!(matches!(error, ProtocolError::BadField { field: "runs", .. }), "{error:?}");
+    assert_matches!(error, ProtocolError::BadField { field: "runs", .. });
 
     for count in [0, PUBLISH_EVENTS_MAX as u16 + 1, u16::MAX] {
         let mut fixed = vec![0; 12];
         fixed.put_u16(count);
         let bytes = raw_frame(kind::PUBLISH, &fixed, b"");
         let error = ClientMessage::decode(split_frame(&bytes).unwrap().unwrap().0).unwrap_err();
-        assert!(matches!(error, ProtocolError::BadField { field: "event_count", .. }), "{count}: {error:?}");
+        assert_matches!(error, ProtocolError::BadField { field: "event_count", .. }, "{count}: {error:?}");
     }
 }
 
@@ -108,14 +110,14 @@ fn publish_frame_with_wrong_count_is_rejected() {
     assert_eq!(sequences, [1, 2, 3]);
     let errors = |event_count, bytes| publish(event_count, bytes).events().filter_map(Result::err).last();
     assert!(errors(3, &bytes).is_none());
-    assert!(matches!(errors(2, &bytes), Some(EventsError::Surplus { .. })));
-    assert!(matches!(errors(4, &bytes), Some(EventsError::Event(_))));
+    assert_matches!(errors(2, &bytes), Some(EventsError::Surplus { .. }));
+    assert_matches!(errors(4, &bytes), Some(EventsError::Event(_)));
     for end in 0..bytes.len() {
         assert!(errors(3, &bytes[..end]).is_some(), "{end}");
     }
     let mut slotted = bytes.clone();
     slotted[24] = 1;
-    assert!(matches!(errors(3, &slotted), Some(EventsError::ProducerSlot)));
+    assert_matches!(errors(3, &slotted), Some(EventsError::ProducerSlot));
 }
 
 fn noop(index: u64) -> Entry {
@@ -153,14 +155,11 @@ fn entries_frame_is_verified_by_the_client() {
     let mut damaged = tail.clone();
     damaged[40] ^= 1;
     let read: Vec<_> = Entries { bytes: &damaged, ..entries }.iter().collect();
-    assert!(matches!(read[..], [Err(EntriesError::Entry(_))]));
+    assert_matches!(read[..], [Err(EntriesError::Entry(_))]);
     let read: Vec<_> = Entries { entry_count: 1, ..entries }.iter().collect();
-    assert!(matches!(read[..], [Ok(_), Err(EntriesError::Surplus { .. })]));
+    assert_matches!(read[..], [Ok(_), Err(EntriesError::Surplus { .. })]);
     let read: Vec<_> = Entries { entry_count: 3, ..entries }.iter().collect();
-    assert!(matches!(
-        read[..],
-        [Ok(_), Ok(_), Err(EntriesError::Entry(entry::EntryError::Truncated { .. }))]
-    ));
+    assert_matches!(read[..], [Ok(_), Ok(_), Err(EntriesError::Entry(entry::EntryError::Truncated { .. }))]);
 }
 
 #[test]

@@ -192,12 +192,14 @@ kinds! {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     #[test]
     fn kinds_are_unique_and_in_range() {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x33 | 0x40..=0x58 | 0x60..=0x7f | 0x80..=0xad), "{kind:#x}");
+            assert_matches!(kind, 0x01..=0x33 | 0x40..=0x58 | 0x60..=0x7f | 0x80..=0xad, "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x59), "reserved for clients");

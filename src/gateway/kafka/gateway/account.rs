@@ -191,7 +191,7 @@ impl Account {
         partition.check().map_err(|refusal| refusal.code)?;
         self.check_readable(partition.topic)?;
         let exists = self.has_partition(partition).map_err(|error| read_error(&error))?;
-        exists.then_some(()).ok_or(Code::UnknownTopicOrPartition)
+        exists.ok_or(Code::UnknownTopicOrPartition)
     }
 
     /// Runs `work` with the store of a group's positions.

@@ -149,7 +149,7 @@ pub fn check_may_store(account: &Account) -> Result<(), Refusal> {
     let is_allowed = account.of_gateway().unwrap_or(account).is_allowed(TABLE, Needs::Publish)?;
     let text =
         "partitions need the permission to publish to 'kafka/gaps'; change the clients file of the nodes";
-    is_allowed.then_some(()).ok_or_else(|| Code::PolicyViolation.because(text))
+    is_allowed.ok_or_else(|| Code::PolicyViolation.because(text))
 }
 
 /// Scans the topics of this gateway that have partitions, if that is due. Call this often.

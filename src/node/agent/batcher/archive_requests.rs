@@ -119,7 +119,7 @@ impl Batcher {
         // A new rule begins at the log's start, so that must not be moving.
         let is_steady =
             self.retention.boundaries.trim_in_progress().is_none() && self.cx.has_applied_own_term();
-        let checked = self.check_may_change().and(is_steady.then_some(()).ok_or(ChangeOutcome::NotReady));
+        let checked = self.check_may_change().and(is_steady.ok_or(ChangeOutcome::NotReady));
         let next = match checked.map(|()| self.seal_before_rules()) {
             Ok(place) => match self.retention.change_rules(change, place, &self.facts()) {
                 Ok(next) => Ok(next.map(|next| ConfigurationChange { next, description: "have changed" })),

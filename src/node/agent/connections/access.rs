@@ -230,9 +230,7 @@ impl Rules {
     /// Checks that the certificate's CA is still accepted. The TLS handshake can be older than a change of the CAs.
     fn check_authority(&self, certificate: &Certificate) -> Result<(), String> {
         let is_known = self.credentials.get().trusts(certificate);
-        is_known
-            .then_some(())
-            .ok_or_else(|| "this node no longer accepts the CA of its certificate".to_owned())
+        is_known.ok_or_else(|| "this node no longer accepts the CA of its certificate".to_owned())
     }
 }
 

@@ -284,8 +284,7 @@ fn put_matching_events(
     let mut matches = matches.filter(|(offset, event)| !erasures.hides(*offset, event)).peekable();
     let mut left = batch.encoded();
     while let Some((first_offset, first)) = matches.next() {
-        // Each event is a slice of `left`, so the difference of their addresses is the event's position in `left`.
-        left = &left[first.encoded.as_ptr().addr() - left.as_ptr().addr()..];
+        left = &left[left.subslice_range(first.encoded).expect("the event is in the batch").start..];
         let mut bytes = first.encoded.len();
         let mut next_offset = first_offset.next();
         while next_offset.since(first_offset) < BATCH_EVENTS_MAX as u64

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 
@@ -277,7 +279,7 @@ fn pitfall_51_damaged_copies_are_rejected() {
         assert!(decode(&raw_frame(kind::FETCHED, &fixed, &damaged)).is_err(), "bit {bit}");
     }
     let misplaced = tail_of(&entries(9, &[3, 4]));
-    assert!(matches!(decode(&raw_frame(kind::FETCHED, &fixed, &misplaced)), Err(PeerError::Order { .. })));
+    assert_matches!(decode(&raw_frame(kind::FETCHED, &fixed, &misplaced)), Err(PeerError::Order { .. }));
     // Counts that don't match the range or the state, and invalid ranges.
     for (at, value) in [(25, 1), (25, 3), (24, 2), (24, 0), (24, 5), (16, 7), (8, 0)] {
         let mut other = fixed.clone();
@@ -305,7 +307,7 @@ proptest! {
         encode_message(GroupId(0), &message, &mut bytes);
         let fixed = &bytes[16..];
         let bytes = raw_frame(bytes[4], &fixed[..(fixed.len() as f64 * cut) as usize], b"");
-        assert!(matches!(decode(&bytes), Err(PeerError::Protocol(ProtocolError::Short { .. }))));
+        assert_matches!(decode(&bytes), Err(PeerError::Protocol(ProtocolError::Short { .. })));
     }
 
     #[test]
@@ -344,7 +346,7 @@ proptest! {
 fn entries_must_continue_the_log() {
     let refused = |made: &[Entry], wrong: usize| {
         let error = decode(&append(made.len(), &tail_of(made))).unwrap_err();
-        assert!(matches!(error, PeerError::Order { place, .. } if place == wrong), "{error:?}");
+        assert_matches!(error, PeerError::Order { place, .. } if place == wrong);
     };
     refused(&entries(9, &[3]), 0); // a gap behind prev
     refused(&entries(7, &[3]), 0); // prev again
@@ -365,7 +367,7 @@ fn pitfall_51_damaged_appends_are_rejected() {
         let mut damaged = tail.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
         let error = decode(&append(2, &damaged)).unwrap_err();
-        assert!(matches!(error, PeerError::Entry { .. }), "bit {bit}: {error:?}");
+        assert_matches!(error, PeerError::Entry { .. }, "bit {bit}: {error:?}");
     }
     for end in 1..tail.len() {
         assert!(decode(&append(2, &tail[..end])).is_err(), "{end}");
@@ -394,7 +396,7 @@ fn pitfall_15_stable_index_above_appended_is_rejected() {
     let mut bytes = Vec::new();
     encode_message(GroupId(0), &Message::AppendReply { term: Term(1), outcome }, &mut bytes);
     let error = decode(&bytes).unwrap_err();
-    assert!(matches!(error, PeerError::Protocol(ProtocolError::BadField { field: "stable", .. })));
+    assert_matches!(error, PeerError::Protocol(ProtocolError::BadField { field: "stable", .. }));
 }
 
 #[test]

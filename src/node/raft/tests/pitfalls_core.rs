@@ -1,5 +1,7 @@
 //! Tests of pitfalls that random runs may miss. Each one fails as soon as its rule is broken.
 
+use std::assert_matches;
+
 use super::{accepted, append, drain, elect, i, id, log_of, members, n, node, rejected, restored, t};
 use crate::base::ids::EntryId;
 use crate::raft::{FinishedRead, HardState, Message, Raft, ReadAborted, Role, TimerKind};
@@ -140,10 +142,10 @@ fn pitfall_60_unconfirmed_tail_restricts_votes() {
         raft.timer_fired(TimerKind::LeaderQuiet);
         raft.step(n(2), ask(term + 1, id(term, 5)));
         let (_, reply) = drain(&mut raft).messages.pop().unwrap();
-        assert!(matches!(
+        assert_matches!(
             reply,
             Message::VoteReply { granted: true, .. } | Message::PreVoteReply { granted: true, .. }
-        ));
+        );
     }
 }
 

@@ -1,5 +1,7 @@
 //! Read barriers (Raft thesis, section 6.4).
 
+use std::assert_matches;
+
 use super::{accepted, drain, elect, i, id, members, n, node, t};
 use crate::raft::{FinishedRead, Message, READS_PENDING_MAX, Raft, ReadAborted, Role, TimerKind};
 
@@ -42,7 +44,7 @@ fn pitfall_45_earlier_round_confirms_no_read() {
     let mut raft = leader();
     raft.read_index(7);
     let started = drain(&mut raft).messages;
-    assert!(matches!(started[0].1, Message::Heartbeat { round: 2, .. }), "{started:?}");
+    assert_matches!(started[0].1, Message::Heartbeat { round: 2, .. }, "{started:?}");
     raft.step(n(2), answer(1));
     raft.step(n(3), answer(1));
     assert!(drain(&mut raft).reads.is_empty());

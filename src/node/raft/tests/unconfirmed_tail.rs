@@ -1,5 +1,7 @@
 //! The unconfirmed tail (rule 11; PITFALLS 60).
 
+use std::assert_matches;
+
 use super::{append, drain, i, id, members, n, restored, t};
 use crate::base::ids::EntryId;
 use crate::raft::{HardState, HardStateWrite, Message, Raft, Role, TimerKind, unknown_tail};
@@ -37,7 +39,7 @@ fn differs_5_4_1_candidates_must_reach_the_tail() {
     raft.timer_fired(TimerKind::LeaderQuiet);
     raft.step(n(3), Message::PreVote { term: t(5), last: id(2, 4) });
     let refused = drain(&mut raft).messages;
-    assert!(matches!(refused[0].1, Message::PreVoteReply { granted: false, .. }));
+    assert_matches!(refused[0].1, Message::PreVoteReply { granted: false, .. });
     assert!(votes_for(&mut raft, 5, id(2, 5)));
     assert_eq!(raft.unconfirmed_tail(), Some(id(2, 5)), "a vote must not clear the tail");
 }

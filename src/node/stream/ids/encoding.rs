@@ -137,7 +137,7 @@ impl IdTable {
             // The spare chain is the last one.
             _ if self.spare.count > 0 => return Err(BAD),
             SPARE if topic.is_empty() => {
-                return rows.iter().all(|row| self.rows.push(&mut self.spare, *row)).then_some(()).ok_or(BAD);
+                return rows.iter().all(|row| self.rows.push(&mut self.spare, *row)).ok_or(BAD);
             }
             PRODUCER if topic.is_empty() && rows.iter().all(|row| row.producer == producer) => {
                 Owner::Producer(producer)

@@ -1,5 +1,6 @@
 //! Tables over HTTP, and on the page.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader};
 
 use rustix::process::Signal;
@@ -446,7 +447,7 @@ fn rows_and_events_take_times() {
     let (_cluster, web) = start();
     web.put("/v1/tables/t/k?expire=1h", "v");
     let left = web.send("GET", ROW, &[], b"").headers()["tercet-expires-in-ms"].clone();
-    assert!(matches!(left.to_str().map(str::parse), Ok(Ok(1..=3_600_000_u64))), "{left:?}");
+    assert_matches!(left.to_str().map(str::parse), Ok(Ok(1..=3_600_000_u64)), "{left:?}");
     for query in ["after=1h&name=a", "at=2001-01-01T00:00:00Z&producer=p&sequence=1"].repeat(2) {
         assert_eq!(web.post(&format!("/v1/events?topic=due&{query}"), &query[..2]).0, 200);
     }

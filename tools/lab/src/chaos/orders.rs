@@ -60,9 +60,7 @@ impl Reference {
             self.outputs += 1;
             let found = (event.sequence, Some((order, (event.topic == RECEIPTS).then_some(second))));
             let expected = (self.outputs, self.expected.pop_front());
-            return (found == expected)
-                .then_some(())
-                .ok_or(format!("the output is {found:?}, not {expected:?}"));
+            return (found == expected).ok_or(format!("the output is {found:?}, not {expected:?}"));
         }
         // Each publisher sends the orders in turn, so their first copies are in turn too.
         if order != self.offsets.len() as u64 {

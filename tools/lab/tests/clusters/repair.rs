@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -255,7 +256,7 @@ fn damage_found_later_is_repaired() {
     let files = fs::read_dir(dir.join("group-0")).unwrap().map(|file| file.unwrap().path());
     let first = files.filter(|file| file.extension().is_some_and(|kind| kind == "log")).min().unwrap();
     let head = fs::read(&first).unwrap();
-    assert!(matches!(SegmentHeader::decode(&head), tercet::log::layout::HeaderFound::Good(_)));
+    assert_matches!(SegmentHeader::decode(&head), tercet::log::layout::HeaderFound::Good(_));
     flip(&first, ENTRIES_POSITION + 100_000);
     // The node detects the damage when it reads the entry. The client may continue with another node.
     let _ = run(&["subscribe", "--servers", &cluster.server(leader), "--topic", "t", "--until-end"]);

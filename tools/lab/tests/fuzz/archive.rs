@@ -1,5 +1,6 @@
 //! Files of the archive, and the pieces from which a node writes them.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -86,7 +87,7 @@ fn read_all(
         }
         match read(archive, Span::new(first, NEVER)) {
             Ok(next) => first = next,
-            Err(error) => assert!(matches!(error, ArchiveError::Damaged(_)), "{error}"),
+            Err(error) => assert_matches!(error, ArchiveError::Damaged(_)),
         }
     }
     panic!("the read does not end");

@@ -133,7 +133,7 @@ fn alter_topic(
     let new = old.with_settings(settings);
     let is_done =
         only_validates || account.with_rights(topic, Needs::Publish, |it| it.created.replace(topic, &new))?;
-    is_done.then_some(()).ok_or_else(changed_meanwhile)
+    is_done.ok_or_else(changed_meanwhile)
 }
 
 /// Refuses a new age that no rule would get: one below the topic's rule, or one for a repartition topic.

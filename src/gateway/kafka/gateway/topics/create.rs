@@ -61,7 +61,7 @@ impl Change<'_> {
                 .apply(gateway, account, retention)?;
         }
         let is_written = self.write(topic, &Created::new(settings, partitions), has_written)?;
-        is_written.then_some(()).ok_or_else(exists)
+        is_written.ok_or_else(exists)
     }
 
     fn raise_count(
@@ -80,9 +80,7 @@ impl Change<'_> {
             return Err(Code::InvalidPartitions.because(text));
         }
         self.check_count(partitions)?;
-        self.write(topic, &old.raised_to(partitions), has_written)?
-            .then_some(())
-            .ok_or_else(changed_meanwhile)
+        self.write(topic, &old.raised_to(partitions), has_written)?.ok_or_else(changed_meanwhile)
     }
 
     fn check_may_publish(self, topic: &str) -> Result<(), Refusal> {

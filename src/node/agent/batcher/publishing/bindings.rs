@@ -49,7 +49,7 @@ fn check_binding(binding: Binding<&str>) -> Result<(), String> {
     }
     let is_valid = TopicFilter::parse_list(binding.filter).is_some()
         && (binding.table.is_empty() || validate_topic(binding.table).is_ok());
-    is_valid.then_some(()).ok_or_else(|| "a consumer's topics or state are not valid".to_owned())
+    is_valid.ok_or_else(|| "a consumer's topics or state are not valid".to_owned())
 }
 
 impl Publishing {

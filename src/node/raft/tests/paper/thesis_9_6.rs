@@ -1,5 +1,7 @@
 //! Raft thesis, section 9.6: pre-votes. More tests are in `../elections.rs` and `../failover.rs`.
 
+use std::assert_matches;
+
 use super::super::{drain, id, members, n, node, t};
 use super::{SmallCluster, grants, pre_vote, pre_vote_reply};
 use crate::base::ids::EntryId;
@@ -48,7 +50,7 @@ fn thesis_9_6_pre_vote_is_no_promise() {
         raft.step(n(from), pre_vote(2, id(1, 1)));
         let ready = drain(&mut raft);
         assert!(ready.hard_state.is_none());
-        assert!(matches!(ready.messages[0].1, Message::PreVoteReply { granted: true, .. }));
+        assert_matches!(ready.messages[0].1, Message::PreVoteReply { granted: true, .. });
     }
     assert!(grants(&mut raft, n(2), super::vote(2, id(1, 1))));
 }

@@ -186,6 +186,6 @@ impl<'a> Reference<'a> {
             && expected.is_some_and(|(next_output, expected)| {
                 *next_output == last.next_output && expected.starts_with(&summary)
             });
-        is_right.then_some(()).ok_or_else(|| "a state counts that lacks a part, or differs".to_owned())
+        is_right.ok_or_else(|| "a state counts that lacks a part, or differs".to_owned())
     }
 }

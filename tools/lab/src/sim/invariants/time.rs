@@ -123,8 +123,5 @@ fn check_expiry<'a>(
         (event.topic, event.body, event.timestamp_unix_ns) == (topic, row.body, row.timestamp_unix_ns)
             && event.attributes.iter().eq(given)
     };
-    next()
-        .is_some_and(is_same)
-        .then_some(())
-        .ok_or_else(|| "is not followed by its event in the same entry".to_owned())
+    next().is_some_and(is_same).ok_or_else(|| "is not followed by its event in the same entry".to_owned())
 }

@@ -1,5 +1,6 @@
 //! A Kafka client that creates, fills and deletes one topic again and again. Nobody else uses it, so it knows each right answer.
 
+use std::assert_matches;
 use std::rc::Rc;
 
 use super::gateway::Connection;
@@ -77,14 +78,14 @@ impl Admin<'_> {
             configs: vec![("cleanup.policy", "compact")],
         };
         let created = self.ask(move |session| unless_retried(session.create(new())))?;
-        assert!(matches!(created, Ok(()) | Err(Code::TopicAlreadyExists)), "{created:?}");
+        assert_matches!(created, Ok(()) | Err(Code::TopicAlreadyExists));
         self.check_existence(DELETED_TOPIC, true)?;
         self.check_records(0)?;
         self.fill(DELETED_TOPIC)?;
         self.check_existence(ARCHIVED, true)?;
         let filled_until = self.check_records(RECORDS)?;
         let deleted = self.ask(|session| unless_retried(session.delete(DELETED_TOPIC)))?;
-        assert!(matches!(deleted, Ok(()) | Err(Code::UnknownTopicOrPartition)), "{deleted:?}");
+        assert_matches!(deleted, Ok(()) | Err(Code::UnknownTopicOrPartition));
         self.check_erasure(filled_until);
         Some(())
     }

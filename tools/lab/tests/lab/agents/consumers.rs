@@ -1,5 +1,7 @@
 //! A leader's answers to consumers.
 
+use std::assert_matches;
+
 use tercet::agent::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, PublishFrame};
 use tercet::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use tercet::entry::{EntryKind, EventParts, POSITION_ATTRIBUTE, Passing, TIMERS_PRODUCER, encode_event};
@@ -87,7 +89,7 @@ fn new_leader_reports_no_old_positions() {
     assert!(is_not_ready(&mut bench));
     bench.settle(term);
     bench.ask(&request);
-    assert!(matches!(bench.answers()[..], [ServerMessage::ConsumerDetails { .. }]));
+    assert_matches!(bench.answers()[..], [ServerMessage::ConsumerDetails { .. }]);
 }
 
 #[test]
@@ -117,10 +119,10 @@ const fn create_at_offset_2(name: &str) -> ClientMessage<'_> {
 fn no_consumer_gets_the_name_of_the_timers() {
     let (mut bench, _) = leader();
     bench.ask(&create_at_offset_2(TIMERS_PRODUCER));
-    assert!(matches!(
+    assert_matches!(
         bench.answers()[..],
         [ServerMessage::RequestError { code: RequestErrorCode::BadProducerName, .. }]
-    ));
+    );
 }
 
 #[test]
@@ -134,10 +136,10 @@ fn start_replaces_no_uncommitted_position() {
     bench.settle(term);
     bench.answers();
     bench.ask(&create);
-    assert!(matches!(
+    assert_matches!(
         bench.answers()[..],
         [ServerMessage::ConsumerOpened(ConsumerOpened { position: Offset(1), .. })]
-    ));
+    );
 }
 
 #[test]
@@ -306,10 +308,7 @@ fn position_beyond_the_log_is_refused_by_a_confirmed_leader() {
     let round = round_to(&mut bench, 3).unwrap();
     receive_heartbeat_reply(&mut bench, 3, term, round);
     let answers = bench.answers();
-    assert!(
-        matches!(answers[..], [ServerMessage::RequestError { text, .. }] if text.contains("beyond the end")),
-        "{answers:?}"
-    );
+    assert_matches!(answers[..], [ServerMessage::RequestError { text, .. }] if text.contains("beyond the end"));
     assert_eq!(open(&mut bench, term, 0).position, Offset::ZERO);
 }
 

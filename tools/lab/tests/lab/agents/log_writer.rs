@@ -1,5 +1,7 @@
 //! The log writer over a failing disk.
 
+use std::assert_matches;
+
 use rustix::io::Errno;
 use tercet::agent::Agent;
 use tercet::agent::log_writer::LogWriter;
@@ -223,7 +225,7 @@ fn pitfall_55_failed_write_of_node_is_final() {
     harness.disk.plan(2, Fault::Io);
     harness.hand(LogCommand::Append(entries[0].clone()));
     harness.writer.write_inline(INLINE_BYTES_MAX, harness.now_ns);
-    assert!(matches!(harness.control.fatal(), Some(Fatal::Disk(_))));
+    assert_matches!(harness.control.fatal(), Some(Fatal::Disk(_)));
     harness.hand(LogCommand::Append(entries[1].clone()));
     assert!(!harness.can_write_inline());
     assert_eq!(harness.turn(), []);
@@ -344,7 +346,7 @@ fn pitfall_2_unflushed_hard_state_is_never_reported() {
         let state = StoredHardState { term: Term(9), ..StoredHardState::default() };
         harness.hand(LogCommand::HardState { write_id: 1, state });
         assert_eq!(harness.turn(), []);
-        assert!(matches!(harness.control.fatal(), Some(Fatal::Disk(_))));
+        assert_matches!(harness.control.fatal(), Some(Fatal::Disk(_)));
         harness.disk.heal();
         assert_eq!(harness.turn(), []);
     }

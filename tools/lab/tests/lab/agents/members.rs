@@ -1,5 +1,7 @@
 //! Which incarnation of a peer counts, and changes of members.
 
+use std::assert_matches;
+
 use tercet::agent::batcher::BatcherLimits;
 use tercet::agent::rings::commands::{
     BatcherRequest, ConductorNotice, ConductorRequest, Contact, Exclusion, LinkState, PeerIdentity,
@@ -391,7 +393,7 @@ fn follower_refuses_changes_of_members() {
     assert_eq!(answers(&mut bench), refusals);
     bench.ask(&ClientMessage::ListMembers { request_id: 3 });
     let [ServerMessage::Members { answer, .. }] = &bench.answers()[..] else { panic!("one answer") };
-    assert!(matches!(**answer, MembersAnswer::NotLeader(_)));
+    assert_matches!(**answer, MembersAnswer::NotLeader(_));
     assert_eq!(bench.batcher.raft().last_id(), first_entry().id());
 }
 

@@ -1,5 +1,7 @@
 //! A leader's answers to requests that open and delete producers.
 
+use std::assert_matches;
+
 use tercet::agent::batcher::BatcherLimits;
 use tercet::base::ids::LogIndex;
 use tercet::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
@@ -26,10 +28,10 @@ fn producers_are_not_deleted_during_a_leadership_transfer() {
     let request = request(&ClientMessage::DeleteProducer { request_id: 3, name: "p" });
     assert!(bench.dispatcher.control_to_batcher.push(request).is_ok());
     bench.turn();
-    assert!(matches!(
+    assert_matches!(
         bench.answers()[..],
         [ServerMessage::RequestError { request_id: 3, code: RequestErrorCode::NotReady, .. }]
-    ));
+    );
     assert_eq!(bench.batcher.raft().last_id(), last);
 }
 
@@ -54,5 +56,5 @@ fn anonymous_producers_need_no_remembered_name() {
     assert!(text.contains("`tercet producer delete`"), "{text}");
     bench.open("publish-1", true);
     bench.settle(term);
-    assert!(matches!(bench.answers()[..], [ServerMessage::ProducerOpened(_)]));
+    assert_matches!(bench.answers()[..], [ServerMessage::ProducerOpened(_)]);
 }

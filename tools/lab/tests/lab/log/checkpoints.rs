@@ -1,5 +1,6 @@
 //! Tests of checkpoints, trimmed logs and recycled files.
 
+use std::assert_matches;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -262,7 +263,7 @@ fn pitfall_62_missing_checkpoint_segment_stops_the_start() {
     let first = names(&disk, "seg-").into_iter().min().unwrap();
     disk.remove_durably(&dir().join("group-0").join(first));
     let error = open(disk.clone(), dir(), small()).map(|_| ()).unwrap_err();
-    assert!(matches!(error, LogError::MissingSegment { .. }), "{error}");
+    assert_matches!(error, LogError::MissingSegment { .. });
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests every row of recovery's decision table on the simulated disk.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -154,11 +155,11 @@ fn pitfall_60_damage_above_watermark_is_cut() {
             Found::Stale | Found::DamagedBody | Found::DamagedHeader | Found::Hole => (6, Some(8), 2),
             Found::Blank => (6, None, 1),
             Found::Unreadable => {
-                assert!(matches!(opened, Err(LogError::Corrupt(_))), "{found:?}");
+                assert_matches!(opened, Err(LogError::Corrupt(_)), "{found:?}");
                 continue;
             }
             Found::Unsupported => {
-                assert!(matches!(opened, Err(LogError::Unknown { .. })), "{found:?}");
+                assert_matches!(opened, Err(LogError::Unknown { .. }), "{found:?}");
                 continue;
             }
             Found::EndOfFile | Found::Leftover => unreachable!(),
@@ -254,10 +255,7 @@ fn append_to_full_segment_rolls() {
             };
             test_log.disk.poke(&segment_path(1), Slot::position_of(100), &slot.encode());
             test_log.disk.kill();
-            assert!(matches!(
-                open(test_log.disk.clone(), dir(), test_log.options),
-                Err(LogError::Corrupt(_))
-            ));
+            assert_matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::Corrupt(_)));
             continue;
         }
         test_log.disk.kill();
@@ -304,7 +302,7 @@ fn watermark_mismatch_is_corruption() {
         clean: false,
     };
     test_log.disk.poke(&segment_path(1), Slot::position_of(100), &slot.encode());
-    assert!(matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::Corrupt(_))));
+    assert_matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::Corrupt(_)));
 }
 
 fn good_header(test_log: &TestLog) -> SegmentHeader {
@@ -455,7 +453,7 @@ fn damaged_hard_state_stops_the_start() {
     test_log.disk.flip_bit(&path, 20, 0);
     drop(open(test_log.disk.clone(), dir(), test_log.options).unwrap());
     test_log.disk.flip_bit(&path, 4096 + 20, 0);
-    assert!(matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::HardState { .. })));
+    assert_matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::HardState { .. }));
 }
 
 #[test]
@@ -466,9 +464,9 @@ fn pitfall_55_failed_sync_is_final() {
     store.append(next.clone()).unwrap();
     test_log.disk.plan(2, Fault::Io);
     assert!(store.flush().is_err());
-    assert!(matches!(store.flush(), Err(LogError::Poisoned(_))));
-    assert!(matches!(store.append(entry_after(&next, 1, 1, 10)), Err(LogError::Poisoned(_))));
-    assert!(matches!(store.close(), Err(LogError::Poisoned(_))));
+    assert_matches!(store.flush(), Err(LogError::Poisoned(_)));
+    assert_matches!(store.append(entry_after(&next, 1, 1, 10)), Err(LogError::Poisoned(_)));
+    assert_matches!(store.close(), Err(LogError::Poisoned(_)));
 }
 
 #[test]
@@ -579,7 +577,7 @@ fn verify_matches_recovery_and_writes_nothing() {
     test_log.disk.heal();
     let (store, ..) = open(test_log.disk.clone(), dir(), test_log.options).unwrap();
     let error = verify(&test_log.disk, dir(), &test_log.options, &mut |_, _| ()).unwrap_err();
-    assert!(matches!(&error, LogError::Disk(e) if e.kind() == tercet::log::DiskErrorKind::Locked), "{error}");
+    assert_matches!(&error, LogError::Disk(e) if e.kind() == tercet::log::DiskErrorKind::Locked);
     drop(store);
     let test_log = TestLog::new(16);
     test_log.damage(Found::DamagedBody, 3);

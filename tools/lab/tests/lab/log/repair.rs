@@ -1,5 +1,7 @@
 //! Tests of damage below the watermark: all of it is found, and repairs restore exactly the lost entries.
 
+use std::assert_matches;
+
 use tercet::base::ids::LogIndex;
 use tercet::base::prng::Prng;
 use tercet::entry::Entry;
@@ -137,7 +139,7 @@ fn damage_at_segment_borders_is_found() {
     }
     let expected = [(second - 1, second - 1), (second, second), (second + 4, second + 5), (last - 1, last)];
     assert_eq!(test_log.ranges(), expected);
-    assert!(matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::Corrupt(_))));
+    assert_matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::Corrupt(_)));
     assert_eq!(test_log.repair_all().unwrap(), 3);
     test_log.assert_intact();
 }
@@ -361,8 +363,8 @@ fn intact_entries_are_readable_around_lost_ones() {
         }
     }
     assert_eq!(lost, [1, 7, 8, 30]);
-    assert!(matches!(log_repair.read(LogIndex(last + 1), LogIndex(last + 9), 1), Ok(Held::Unknown)));
-    assert!(matches!(log_repair.read(LogIndex(7), LogIndex(7), 1), Ok(Held::Lost(LogIndex(7)))));
+    assert_matches!(log_repair.read(LogIndex(last + 1), LogIndex(last + 9), 1), Ok(Held::Unknown));
+    assert_matches!(log_repair.read(LogIndex(7), LogIndex(7), 1), Ok(Held::Lost(LogIndex(7))));
 }
 
 #[test]
@@ -474,8 +476,9 @@ fn missing_middle_segment_is_fetched() {
         test_log.disk.remove_durably(&segment_path(segment));
         let repaired = LogRepair::open(test_log.disk.clone(), dir(), test_log.options);
         if segment == 1 || segment == segments {
-            assert!(
-                matches!(repaired, Err(LogError::MissingSegment { .. } | LogError::Corrupt(_))),
+            assert_matches!(
+                repaired,
+                Err(LogError::MissingSegment { .. } | LogError::Corrupt(_)),
                 "{segment}"
             );
             continue;
@@ -538,6 +541,6 @@ fn header_without_intact_neighbours_is_an_error() {
     test_log.damage(last, 20);
     let before = test_log.disk.bytes(&segment_path(3));
     let repaired = LogRepair::open(test_log.disk.clone(), dir(), test_log.options);
-    assert!(matches!(repaired, Err(LogError::Corrupt(damage)) if damage.file == segment_path(3)));
+    assert_matches!(repaired, Err(LogError::Corrupt(damage)) if damage.file == segment_path(3));
     assert!(before == test_log.disk.bytes(&segment_path(3)));
 }

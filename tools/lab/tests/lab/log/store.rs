@@ -1,5 +1,7 @@
 //! Tests of the writer and the reader, on the real disk and with single faults.
 
+use std::assert_matches;
+
 use tercet::agent::boot::{BootError, boot};
 use tercet::base::checksum::crc32;
 use tercet::base::ids::{ClusterId, EntryId, GroupId, Incarnation, LogIndex, NodeId, Offset, StartId, Term};
@@ -84,7 +86,7 @@ fn reader_skips_bodies_of_other_kinds() {
     );
     assert_eq!(end, Ok(last.next()));
     assert!(found.iter().eq(log[2..].iter().step_by(2)));
-    assert!(matches!(reader.read_from_index(LogIndex(1), last, u64::MAX), Err(ReadError::Corrupt(_))));
+    assert_matches!(reader.read_from_index(LogIndex(1), last, u64::MAX), Err(ReadError::Corrupt(_)));
 }
 
 #[test]
@@ -93,10 +95,7 @@ fn directory_is_formatted_once_and_locked() {
     let data_dir = temp.path().join("node");
     let options = options(64 << 10);
     let not_formatted = open(RealDisk, &data_dir, options).map(|_| ()).unwrap_err();
-    assert!(
-        matches!(not_formatted, LogError::Identity(IdentityError::NotFormatted { .. })),
-        "{not_formatted}"
-    );
+    assert_matches!(not_formatted, LogError::Identity(IdentityError::NotFormatted { .. }));
     assert!(!data_dir.exists(), "a refused start must not create the directory");
     format_here(&RealDisk, &data_dir, &options);
     let format_again = |wanted| format(&RealDisk, &data_dir, wanted, Some(&first_entry()), &options);
@@ -118,18 +117,18 @@ fn directory_is_formatted_once_and_locked() {
     bytes[8] = 9;
     std::fs::write(data_dir.join("identity"), &bytes).unwrap();
     let damaged = Identity::read(&RealDisk, &data_dir);
-    assert!(matches!(damaged, Err(IdentityError::Corrupt { .. })), "{damaged:?}");
+    assert_matches!(damaged, Err(IdentityError::Corrupt { .. }));
     let crc = crc32(&bytes[..60]).to_le_bytes();
     bytes[60..].copy_from_slice(&crc);
     std::fs::write(data_dir.join("identity"), &bytes).unwrap();
-    assert!(matches!(
+    assert_matches!(
         Identity::read(&RealDisk, &data_dir),
         Err(IdentityError::UnknownVersion { version: 9, .. })
-    ));
+    );
     bytes[8] = 1;
     bytes[20] ^= 1;
     std::fs::write(data_dir.join("identity"), &bytes).unwrap();
-    assert!(matches!(Identity::read(&RealDisk, &data_dir), Err(IdentityError::Corrupt { .. })));
+    assert_matches!(Identity::read(&RealDisk, &data_dir), Err(IdentityError::Corrupt { .. }));
 }
 
 #[test]
@@ -143,7 +142,7 @@ fn format_keeps_an_unfinished_restore() {
     let restored = ClusterId(99);
     format_as(restored).unwrap();
     std::fs::rename(data_dir.join("identity"), data_dir.join("identity.tmp")).unwrap();
-    assert!(matches!(format_as(identity().cluster_id), Err(FormatError::OtherUnfinished { .. })));
+    assert_matches!(format_as(identity().cluster_id), Err(FormatError::OtherUnfinished { .. }));
     assert!(format_as(restored).is_ok(), "the same command can be repeated");
 }
 
@@ -466,7 +465,7 @@ fn reads_return_every_entry_within_bounds() {
     assert_eq!(few, log[4..4 + few.len()]);
     assert!((1..=3).contains(&few.len()), "{}", few.len());
     assert_eq!(reader.find_index_of_offset(Offset(7)), Ok(Some(log[4].index())));
-    assert!(matches!(reader.read_from_index(LogIndex(0), LogIndex(5), 1), Err(ReadError::Trimmed { .. })));
+    assert_matches!(reader.read_from_index(LogIndex(0), LogIndex(5), 1), Err(ReadError::Trimmed { .. }));
 }
 
 #[test]
@@ -487,7 +486,7 @@ fn read_error_names_file_and_position() {
     assert_eq!((corruption.position, corruption.first), (position, LogIndex(5)));
     disk.heal();
     disk.flip_bit(&segment_path(1), position + 300, 1);
-    assert!(matches!(reader.read_from_index(LogIndex(5), LogIndex(5), 1), Err(ReadError::Corrupt(_))));
+    assert_matches!(reader.read_from_index(LogIndex(5), LogIndex(5), 1), Err(ReadError::Corrupt(_)));
     // Later entries are still readable.
     assert_eq!(reader.read_from_index(LogIndex(6), LogIndex(11), u64::MAX).unwrap(), log[5..]);
 }
@@ -569,7 +568,7 @@ fn read_only_disk_is_an_error() {
     let (disk, mut store, log) = fresh(options);
     disk.set_read_only(true);
     store.append(entry_after(&log[0], 1, 1, 10)).unwrap();
-    assert!(matches!(store.flush(), Err(LogError::Disk(e)) if e.kind() == DiskErrorKind::ReadOnly));
+    assert_matches!(store.flush(), Err(LogError::Disk(e)) if e.kind() == DiskErrorKind::ReadOnly);
     drop(store);
     disk.kill();
     match open(disk, dir(), options).map(|_| ()).unwrap_err() {
