@@ -79,8 +79,14 @@ pub use {
     tercet_core::{base, entry, metrics, net},
     tercet_gateway::kafka,
     tercet_node::{
-        agent, archive, backup, config, host, lifecycle, log, protocol, raft, service, settings, stream,
-        tables,
+        agent, archive, backup, config, host, lifecycle, log, raft, service, settings, stream, tables,
     },
     tercet_ops as ops,
 };
+
+/// The messages of clients and of nodes.
+#[cfg(feature = "internals")]
+pub mod protocol {
+    pub use tercet_core::protocol::{archive, client, erased, frame};
+    pub use tercet_node::protocol::peer;
+}

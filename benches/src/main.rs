@@ -5,6 +5,9 @@
 // The sources are included instead of linked. So CI compiles only what is measured, and can optimize it.
 #![allow(dead_code, missing_docs, unused_imports)]
 
+// The included sources of the node name this crate.
+extern crate self as tercet_core;
+
 #[path = "../../src/core/base/mod.rs"]
 mod base;
 #[path = "../../src/core/entry/mod.rs"]

@@ -17,15 +17,11 @@ use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
-use tercet_core::{base, entry, metrics, protocol};
-use tercet_gateway::{kafka, web};
-use tercet_node::{archive, backup, config, host, lifecycle, log, s3, settings};
-use {tercet_client as client, tercet_ops as ops};
+use tercet_core::base::text::shown;
+use tercet_node::log::{Disk, RealDisk};
 
 use self::commands::{Arguments, run_command};
 use self::terminal::{exit, interrupt, output};
-use crate::base::text::shown;
-use crate::log::{Disk, RealDisk};
 
 /// Runs the command that this process was started with.
 pub fn run() -> ExitCode {
@@ -33,7 +29,7 @@ pub fn run() -> ExitCode {
 }
 
 /// Changes a node before it starts.
-pub type ExtendNode = fn(crate::lifecycle::NodeBuilder) -> crate::lifecycle::NodeBuilder;
+pub type ExtendNode = fn(tercet_node::lifecycle::NodeBuilder) -> tercet_node::lifecycle::NodeBuilder;
 
 /// Runs a command; `tercet node` keeps its data on `disk`, and `extend` can give it a service.
 pub fn run_on<D: Disk + Clone + 'static>(

@@ -6,16 +6,17 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tercet_core::base::limits::{ATTRIBUTES_COUNT_MAX, KEY_BYTES_MAX, TOPIC_BYTES_MAX};
+use tercet_core::base::text::shown;
+use tercet_core::entry::{
+    DEAD_LETTER_ATTRIBUTE, DueClock, KEY_ATTRIBUTE, LATER_PREFIX, ROW_ATTRIBUTE, RowChange, RowTime,
+    UNNAMED_PREFIX, is_time_attribute, validate_topic,
+};
+
 use super::error::Error;
 use super::error::warn::GivenWarnings;
 use super::publisher::event::Event;
 use super::system::{ns, unix_ns};
-use crate::base::limits::{ATTRIBUTES_COUNT_MAX, KEY_BYTES_MAX, TOPIC_BYTES_MAX};
-use crate::base::text::shown;
-use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, DueClock, KEY_ATTRIBUTE, LATER_PREFIX, ROW_ATTRIBUTE, RowChange, RowTime,
-    UNNAMED_PREFIX, is_time_attribute, validate_topic,
-};
 
 /// A later time is a mistake, such as milliseconds in the place of seconds. In a duration, a year has 366 days.
 const AHEAD_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);

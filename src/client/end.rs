@@ -7,11 +7,12 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
+use tercet_core::base::units::utc_text;
+
 use super::admin::write_times::WindowEnd;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::system::unix_ns;
-use crate::base::units::utc_text;
 
 /// A leader's correct clock can be ahead of this machine's by this much.
 const SKEW_MAX: Duration = Duration::from_secs(1);

@@ -40,8 +40,6 @@ pub mod system;
 mod table;
 mod wait;
 
-use tercet_core::{base, entry, net, protocol};
-
 pub use self::admin::archive::ArchiveState;
 #[doc(hidden)]
 pub use self::admin::backup::LogSource;
@@ -94,9 +92,9 @@ pub use self::table::{
 pub use self::table::{REPLACED, RowPage, check_table_name};
 pub use self::wait::{Client, Readable, arm, wait};
 #[doc(hidden)]
-pub use crate::protocol::archive::{ArchiveChange, ArchiveReport};
+pub use tercet_core::protocol::archive::{ArchiveChange, ArchiveReport};
 #[doc(hidden)]
-pub use crate::protocol::client::{IdsChange, IdsReply};
+pub use tercet_core::protocol::client::{IdsChange, IdsReply};
 
 #[cfg(test)]
 mod tests;

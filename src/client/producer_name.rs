@@ -1,8 +1,9 @@
 //! The rules for the names of producers and consumers, which programs and administrators share.
 
+use tercet_core::base::text::shown;
+use tercet_core::entry::{DEAD_LETTER_SUFFIX, validate_name, validate_topic};
+
 use super::error::Error;
-use crate::base::text::shown;
-use crate::entry::{DEAD_LETTER_SUFFIX, validate_name, validate_topic};
 
 pub(super) fn check_name(name: &str) -> Result<(), Error> {
     validate_name(name).map_err(|error| {

@@ -9,15 +9,16 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{COUNTER_MAX, NodeId, Offset};
+use tercet_core::base::limits::QUERY_BYTES_MAX;
+use tercet_core::base::text::shown;
+use tercet_core::protocol::client::{ClientMessage, QueryOutcome, RequestErrorCode, ServerMessage};
+
 use super::cluster::Cluster;
 use super::error::Error;
 use super::links::{Flow, Handler, LinkRef, Links, SentRequest};
 use super::producer_name::check_consumer_name;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{COUNTER_MAX, NodeId, Offset};
-use crate::base::limits::QUERY_BYTES_MAX;
-use crate::base::text::shown;
-use crate::protocol::client::{ClientMessage, QueryOutcome, RequestErrorCode, ServerMessage};
 use crate::requests::question::Question;
 use crate::requests::single::Requester;
 

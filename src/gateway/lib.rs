@@ -8,9 +8,6 @@ mod budget;
 pub mod kafka;
 pub mod web;
 
-use tercet_core::{base, entry, http, net};
-use {tercet_client as client, tercet_ops as ops};
-
 #[cfg(test)]
 #[path = "../../tests/seeded/mod.rs"]
 mod seeded;

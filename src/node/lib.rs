@@ -23,9 +23,6 @@ pub mod settings;
 pub mod stream;
 pub mod tables;
 
-use tercet_client as client;
-use tercet_core::{base, entry, http, metrics, net};
-
 #[cfg(test)]
 #[path = "../../tests/seeded/mod.rs"]
 mod seeded;

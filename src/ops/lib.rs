@@ -11,9 +11,6 @@ pub mod import;
 pub mod pool;
 pub mod retry;
 
-use tercet_client as client;
-use tercet_core::{base, entry, metrics, protocol};
-
 #[cfg(test)]
 #[path = "../../tests/sample_status/mod.rs"]
 mod sample_status;

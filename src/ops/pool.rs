@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-
-use crate::client::Cluster;
-use crate::client::system::Stopwatch;
+use tercet_client::Cluster;
+use tercet_client::system::Stopwatch;
 
 pub struct Pool<K, T> {
     pub open_max: usize,

@@ -70,8 +70,11 @@ fn violations(source: &Source) -> Vec<String> {
     let Some((own, allowed)) = rules.max_by_key(|(name, _)| name.len()) else { return Vec::new() };
     let shared = if name == "core" { &[] } else { SHARED };
     let code = strip_comments(&source.text);
-    let paths =
-        find_paths(&code).into_iter().filter(|path| path[0] == "crate").map(|path| path[1..].join("::"));
+    // The rules name the modules of `core` like those of the own crate, and the other crates like modules.
+    let paths = find_paths(&code).into_iter().filter_map(|path| match path[0] {
+        "crate" | "tercet_core" => Some(path[1..].join("::")),
+        root => root.strip_prefix("tercet_").map(|name| format!("{name}::{}", path[1..].join("::"))),
+    });
     let is_allowed =
         |path: &str| [&[*own, "seeded"], *allowed, shared].concat().iter().any(|it| is_within(path, it));
     paths.filter(|path| !is_allowed(path)).map(|path| format!("{}: {path}", source.path)).collect()
@@ -81,7 +84,7 @@ fn strip_comments(code: &str) -> String {
     code.split_inclusive('\n').filter(|line| !line.trim_start().starts_with("//")).collect()
 }
 
-/// All paths in a text that begin with `crate`, `super` or `self`. `a::{b, c}` becomes two.
+/// All paths in a text that begin with `crate`, `super`, `self` or one of our crates. `a::{b, c}` becomes two.
 fn find_paths(text: &str) -> Vec<Vec<&str>> {
     let is_name = |c: char| c.is_alphanumeric() || c == '_';
     let mut paths = Vec::new();
@@ -107,7 +110,9 @@ fn find_paths(text: &str) -> Vec<Vec<&str>> {
             }
         }
     }
-    paths.retain(|path| path.len() > 1 && ["crate", "super", "self"].contains(&path[0]));
+    paths.retain(|path| {
+        path.len() > 1 && (["crate", "super", "self"].contains(&path[0]) || path[0].starts_with("tercet_"))
+    });
     paths
 }
 
@@ -248,8 +253,10 @@ fn parts_never_import_the_batcher() {
 fn forbidden_imports_are_found() {
     let check = |path: &str, text: &str| violations(&Source { path: path.to_owned(), text: text.to_owned() });
     let raft = "src/node/raft/a.rs";
-    assert_eq!(check(raft, "use crate::base::ids::Term;\nuse crate::raft::X;"), [""; 0]);
-    assert_eq!(check(raft, "use crate::{base, log::X};"), ["src/node/raft/a.rs: log::X"]);
+    assert_eq!(check(raft, "use tercet_core::base::ids::Term;\nuse crate::raft::X;"), [""; 0]);
+    assert_eq!(check(raft, "use crate::{raft, log::X};"), ["src/node/raft/a.rs: log::X"]);
+    assert_eq!(check(raft, "use tercet_client::Cluster;"), ["src/node/raft/a.rs: client::Cluster"]);
+    assert_eq!(check(raft, "use tercet_core::protocol::X;"), ["src/node/raft/a.rs: protocol::X"]);
     assert_eq!(check("src/node/service/mod.rs", "use crate::log::X;").len(), 1);
     assert_eq!(check("src/core/base/a.rs", "use crate::entry::X;").len(), 1);
 }

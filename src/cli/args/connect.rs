@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use tercet_client::Cluster;
+use tercet_core::base::text::shown;
 
 use super::parse_timeout;
-use crate::base::text::shown;
-use crate::client::Cluster;
 use crate::terminal::exit::Failure;
 
 #[derive(Args, Clone, Default)]
@@ -60,7 +60,7 @@ pub fn cluster(
 }
 
 pub fn check_topic(topic: &str) -> Result<(), Failure> {
-    let why = match crate::entry::validate_topic(topic) {
+    let why = match tercet_core::entry::validate_topic(topic) {
         Ok(()) => return Ok(()),
         Err(error) => error,
     };

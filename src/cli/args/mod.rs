@@ -7,8 +7,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
-use crate::base::units::parse_size_bytes;
-pub use crate::ops::forms::values::{parse_attribute, parse_delay, parse_duration};
+use tercet_core::base::units::parse_size_bytes;
+pub use tercet_ops::forms::values::{parse_attribute, parse_delay, parse_duration};
 
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     let timeout = parse_duration(text)?;

@@ -6,11 +6,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use tercet_core::base::text::shown;
+use tercet_node::backup::MANIFEST_NAME;
+use tercet_node::config::{Settings, Sources};
+use tercet_node::log::layout::IDENTITY_NAME;
 
-use crate::backup::MANIFEST_NAME;
-use crate::base::text::shown;
-use crate::config::{Settings, Sources};
-use crate::log::layout::IDENTITY_NAME;
 use crate::terminal::exit::Failure;
 use crate::terminal::output::print_stderr;
 

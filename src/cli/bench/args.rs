@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use tercet_node::host::cores::{CoreList, parse_cores};
 
 use super::mix::Mix;
 use crate::args::connect::TlsOptions;
 use crate::args::{parse_duration, parse_rate, parse_size};
-use crate::host::cores::{CoreList, parse_cores};
 
 /// How fast `bench` publishes.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-use crate::ops::forms::show;
+use tercet_ops::forms::show;
 
 const WIDTH: f64 = 800.0;
 const PLOT_HEIGHT: f64 = 230.0;

@@ -8,13 +8,13 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
+use tercet_core::base::files::read_at_most;
+use tercet_core::base::text::shown;
+use tercet_ops::forms::show;
 
 use super::args::CompareOptions;
 use super::run::QUANTILES;
 use super::setup::{describe_options, read_options};
-use crate::base::files::read_at_most;
-use crate::base::text::shown;
-use crate::ops::forms::show;
 use crate::terminal::exit::{Failure, Outcome};
 use crate::terminal::output;
 

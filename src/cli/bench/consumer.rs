@@ -6,9 +6,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use tercet_client::{Cluster, Consumer, StartAt};
+
 use super::args::BenchOptions;
 use super::target::check_transport;
-use crate::client::{Cluster, Consumer, StartAt};
 use crate::terminal::exit::{FAILED, Failure};
 
 /// The longest wait for an event. Then the consumer checks whether the load has ended.

@@ -5,11 +5,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tercet_client::{Error, StartAt, Subscriber};
+
 use super::args::BenchOptions;
 use super::generator::Plan;
 use super::target::{Node, Target, check_transport};
 use super::timeline::Timeline;
-use crate::client::{Error, StartAt, Subscriber};
 use crate::terminal::exit::Failure;
 use crate::terminal::interrupt::Interrupt;
 

@@ -10,13 +10,14 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use tercet_client::Error;
+use tercet_core::base::pace::{Pace, SendTimes};
+use tercet_core::metrics::LatencyRecorder;
+use tercet_node::host::ack_gaps::AckGaps;
+
 use super::mix::EventSource;
 use super::sender::Sender;
 use super::timeline::Timeline;
-use crate::base::pace::{Pace, SendTimes};
-use crate::client::Error;
-use crate::host::ack_gaps::AckGaps;
-use crate::metrics::LatencyRecorder;
 use crate::terminal::interrupt::Interrupt;
 
 /// Events to send before the next poll for acknowledgements.

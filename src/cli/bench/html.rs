@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
+use tercet_core::metrics::{LatencyRecorder, LatencySummary};
+use tercet_ops::forms::show;
+
 use super::chart::{Axis, Chart, Label, Line, Point, nines};
 use super::report::{Report, latencies};
 use super::run::Run;
 use super::setup::describe_options;
 use super::target::describe_nodes;
 use super::timeline::Timeline;
-use crate::metrics::{LatencyRecorder, LatencySummary};
-use crate::ops::forms::show;
 
 const STYLE: &str = include_str!("report.css");
 /// The number of points of a curve from 90 % to 99 %, from 99 % to 99.9 %, and so on.

@@ -11,6 +11,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::Thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use tercet_client::Cluster;
+use tercet_core::base::checksum::fold64;
+use tercet_core::base::pace::Pace;
+use tercet_node::host::echo::Echo;
+use tercet_node::host::processes::{self, Interrupts, MachineTicks, Usage};
+use tercet_ops::health::ANSWER_TIMEOUT;
+use tercet_ops::health::stages::Stages;
+
 use super::args::BenchOptions;
 use super::consumer::LoadConsumer;
 use super::delivery::{Delivery, Reader};
@@ -19,13 +27,6 @@ use super::mix::EventSource;
 use super::run::{Costs, LeaderKill, NodeCost, Run};
 use super::sender::Sender;
 use super::target::{KilledLeader, NO_PROGRESS_TIMEOUT, Node, Target, check_transport};
-use crate::base::checksum::fold64;
-use crate::base::pace::Pace;
-use crate::client::Cluster;
-use crate::host::echo::Echo;
-use crate::host::processes::{self, Interrupts, MachineTicks, Usage};
-use crate::ops::health::ANSWER_TIMEOUT;
-use crate::ops::health::stages::Stages;
 use crate::terminal::exit::{FAILED, Failure, INTERRUPTED};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
+use tercet_client::{Due, Error, Event, Timing};
+use tercet_core::base::prng::Prng;
 
 use super::sender::Sender;
-use crate::base::prng::Prng;
-use crate::client::{Due, Error, Event, Timing};
 use crate::terminal::exit::Failure;
 
 pub const TOPIC: &str = "bench";
@@ -23,7 +23,7 @@ const TIMERS_TOPIC: &str = "bench.timers";
 
 /// Whether only the benchmark writes this topic.
 pub fn is_own_topic(topic: &str) -> bool {
-    [TOPIC, KEPT_TOPIC, TABLE, TIMERS_TOPIC].contains(&crate::entry::strip_later(topic))
+    [TOPIC, KEPT_TOPIC, TABLE, TIMERS_TOPIC].contains(&tercet_core::entry::strip_later(topic))
 }
 
 /// The number of different keys of the rows.

@@ -27,16 +27,17 @@ mod timeline;
 use std::path::Path;
 use std::process::ExitCode;
 
+use tercet_core::base::files::{create_dir_durably, write_durably};
+use tercet_core::base::limits::EVENT_BODY_BYTES_MAX;
+use tercet_node::host::machine::Environment;
+use tercet_ops::forms::show;
+
 use self::args::{BenchCommand, BenchOptions, Rate};
 use self::report::Report;
 use self::run::Run;
 use self::setup::{NODES_DEFAULT, Setup};
 use self::target::Target;
 use crate::args::node::check_new_dir;
-use crate::base::files::{create_dir_durably, write_durably};
-use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::host::machine::Environment;
-use crate::ops::forms::show;
 use crate::terminal::exit::{FAILED, Failure, Outcome};
 use crate::terminal::interrupt::{GRACE, Interrupt};
 use crate::terminal::output;

@@ -10,12 +10,12 @@ use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
+use tercet_node::host::machine::{self, Environment, Limits};
+use tercet_ops::forms::show;
 
 use super::run::{QUANTILES, Run};
 use super::setup::{Setup, describe_options};
 use super::target::Target;
-use crate::host::machine::{self, Environment, Limits};
-use crate::ops::forms::show;
 use crate::terminal::exit::Failure;
 use crate::terminal::output;
 

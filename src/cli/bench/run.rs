@@ -8,16 +8,16 @@
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
+use tercet_core::metrics::{LatencyRecorder, LatencySummary};
+use tercet_node::host::processes::Usage;
+use tercet_ops::forms::show;
+use tercet_ops::health::slowest;
+use tercet_ops::health::stages::Stages;
 
 use super::args::BenchOptions;
 use super::delivery::Delivery;
 use super::generator::Measured;
 use super::timeline::Timeline;
-use crate::host::processes::Usage;
-use crate::metrics::{LatencyRecorder, LatencySummary};
-use crate::ops::forms::show;
-use crate::ops::health::slowest;
-use crate::ops::health::stages::Stages;
 
 /// The largest share of missed events in a valid run.
 const MISSED_MAX: f64 = 0.01;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::client::{Ack, Caller, Error, Event, Publisher, Reply, Timing};
+use tercet_client::{Ack, Caller, Error, Event, Publisher, Reply, Timing};
 
 pub enum Sender {
     Publisher(Publisher),

@@ -4,14 +4,14 @@
 //! the nodes and the load, and changes the affinity of the calling thread. It also records the options in a result, and reads them back.
 
 use serde_json::{Map, Value, json};
+use tercet_core::base::text::shown;
+use tercet_node::config::Sources;
+use tercet_node::host::cores::{Division, join_cores};
+use tercet_node::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
 
 use super::args::BenchOptions;
 use super::mix::Mix;
-use crate::base::text::shown;
-use crate::config::Sources;
-use crate::host::cores::{Division, join_cores};
 use crate::local::cluster::{NodeCores, read_thread_settings};
-use crate::settings::{IdleStrategy, ThreadSettings, ThreadingMode};
 use crate::terminal::exit::Failure;
 
 pub const NODES_DEFAULT: u16 = 3;

@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
+use tercet_client::{ArchiveChange, Cluster, Event, NodeStatus};
+use tercet_core::base::text::shown;
+use tercet_core::entry::FOREVER_NS;
+use tercet_node::host::echo::Echo;
+use tercet_node::host::processes::{self, Usage};
 
 use super::args::BenchOptions;
 use super::mix::{KEPT_TOPIC, TOPIC, is_own_topic};
 use super::setup::OwnCluster;
 use crate::args::connect::{self, TlsOptions};
-use crate::base::text::shown;
-use crate::client::{ArchiveChange, Cluster, Event, NodeStatus};
-use crate::entry::FOREVER_NS;
-use crate::host::echo::Echo;
-use crate::host::processes::{self, Usage};
 use crate::local::cluster::NodeProcesses;
 use crate::terminal::exit::{FAILED, Failure};
 use crate::terminal::output;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::metrics::LatencyRecorder;
+use tercet_core::metrics::LatencyRecorder;
 
 /// A longer measurement has slots of one second, to limit the memory.
 const LONG: Duration = Duration::from_secs(60);
@@ -73,8 +73,9 @@ fn round(latency_ns: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::prng::Prng;
+
     use super::{Duration, Timeline};
-    use crate::base::prng::Prng;
 
     #[test]
     fn slots_contain_every_latency() {

@@ -1,4 +1,4 @@
-//! The arguments and the output of `tercet backup` and `tercet restore`. `crate::backup` does their work.
+//! The arguments and the output of `tercet backup` and `tercet restore`. `tercet_node::backup` does their work.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -9,25 +9,25 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use serde_json::json;
+use tercet_client::Cluster;
+use tercet_core::base::document::Document;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::shell::shell_word;
+use tercet_core::base::text::shown;
+use tercet_core::base::units::{counted, days_text, show_bytes};
+use tercet_core::entry::{DEAD_LETTERS_PATTERN, FOREVER_NS, is_keep_pattern};
+use tercet_node::backup::{
+    self, Backup, BackupDisk, BackupError, DirectoryStore, Mode, Progress, RestorePlan, Restored, RulesPlan,
+    Source, Until,
+};
+use tercet_node::config::Settings;
+use tercet_node::s3;
+use tercet_ops::forms::place::parse_time;
+use tercet_ops::health::checksum_text;
 
 use crate::args::connect::{self, TlsOptions};
 use crate::args::node::{NodeOptions, check_new_dir, explain_bad_dir_name};
 use crate::args::parse_timeout;
-use crate::backup::{
-    self, Backup, BackupDisk, BackupError, DirectoryStore, Mode, Progress, RestorePlan, Restored, RulesPlan,
-    Source, Until,
-};
-use crate::base::document::Document;
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::shell::shell_word;
-use crate::base::text::shown;
-use crate::base::units::{counted, days_text, show_bytes};
-use crate::client::Cluster;
-use crate::config::Settings;
-use crate::entry::{DEAD_LETTERS_PATTERN, FOREVER_NS, is_keep_pattern};
-use crate::ops::forms::place::parse_time;
-use crate::ops::health::checksum_text;
-use crate::s3;
 use crate::terminal::exit::{Failure, Outcome};
 use crate::terminal::interrupt::{GRACE, Interrupt};
 use crate::terminal::output::{self, print_stderr};
@@ -362,7 +362,7 @@ fn describe_rules(rules: &RulesPlan, options: &RestoreOptions) -> Vec<String> {
             shown(pattern)
         )
     }));
-    let describe_gap = |gap: &crate::entry::Span| {
+    let describe_gap = |gap: &tercet_core::entry::Span| {
         format!("gave up the kept events from offset {} to {}", gap.first, gap.next.prev())
     };
     lines.extend(rules.given_up.iter().map(describe_gap));

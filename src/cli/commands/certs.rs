@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde_json::json;
+use tercet_node::config::{Settings, Sources};
 
-use crate::config::{Settings, Sources};
 use crate::local::certs::{DAY, Holder, create};
 use crate::terminal::exit::Outcome;
 use crate::terminal::output;

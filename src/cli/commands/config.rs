@@ -5,12 +5,12 @@ use std::io::ErrorKind;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use tercet_core::base::files::read_regular_file;
+use tercet_node::config::{EXAMPLE, Settings};
+use tercet_node::lifecycle::check_security;
+use tercet_node::settings::SecuritySettings;
 
 use crate::args::node::{self, NodeOptions};
-use crate::base::files::read_regular_file;
-use crate::config::{EXAMPLE, Settings};
-use crate::lifecycle::check_security;
-use crate::settings::SecuritySettings;
 use crate::terminal::exit::{Failure, Outcome};
 use crate::terminal::output;
 

@@ -7,12 +7,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use tercet_client::NodeStatus;
+use tercet_node::config::Settings;
+use tercet_node::lifecycle::{Formatted, find_formatted, format, format_to_join};
 
 use crate::args::connect::{self, TlsOptions};
 use crate::args::node::{self, NodeOptions, check_new_dir};
-use crate::client::NodeStatus;
-use crate::config::Settings;
-use crate::lifecycle::{Formatted, find_formatted, format, format_to_join};
 use crate::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::terminal::output;
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
+use tercet_client::{IdsChange, IdsReply};
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::limits::IDS_TOTAL_MAX;
+use tercet_core::base::text::shown;
+use tercet_core::base::units::{age_text, days_text};
+use tercet_ops::health::ANSWER_TIMEOUT;
 
 use crate::args::connect::{self, ClusterOptions};
 use crate::args::parse_duration;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::limits::IDS_TOTAL_MAX;
-use crate::base::text::shown;
-use crate::base::units::{age_text, days_text};
-use crate::client::{IdsChange, IdsReply};
-use crate::ops::health::ANSWER_TIMEOUT;
 use crate::terminal::exit::{Failure, Outcome};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;

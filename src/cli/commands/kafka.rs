@@ -1,6 +1,6 @@
 //! `tercet kafka`: the options and signals of the gateway for Kafka clients.
 //!
-//! The gateway itself is in `crate::kafka::gateway`. This file refuses an unprotected public address, fits the limits to the number of
+//! The gateway itself is in `tercet_gateway::kafka::gateway`. This file refuses an unprotected public address, fits the limits to the number of
 //! open files, and serves until a signal arrives.
 
 use std::net::SocketAddr;
@@ -9,12 +9,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{ArgAction, Args};
+use tercet_core::base::address::Address;
+use tercet_core::base::heap::release_free_memory;
+use tercet_gateway::kafka::gateway::{Gateway, Options, Ports, TIMEOUT, serve};
+use tercet_node::lifecycle::raise_file_limit;
 
 use crate::args::connect::{self, TlsOptions};
-use crate::base::address::Address;
-use crate::base::heap::release_free_memory;
-use crate::kafka::gateway::{Gateway, Options, Ports, TIMEOUT, serve};
-use crate::lifecycle::raise_file_limit;
 use crate::terminal::exit::{FAILED, Failure, Outcome};
 use crate::terminal::heap::{keep_freed_memory, limit_heaps};
 use crate::terminal::interrupt::{exit_at_second, node_signals};

@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use tercet_client::{Cluster, Error, Member, MemberStep, Members};
+use tercet_core::base::ids::Incarnation;
+use tercet_core::base::limits::NODE_ID_MAX;
+use tercet_core::base::text::shown;
+use tercet_core::base::units::counted;
+use tercet_ops::health::archive::{count_missing, find_consumer_without_lists};
+use tercet_ops::health::standbys::{describe_standby, describe_time, progress_to_json};
 
 use crate::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::args::parse_timeout;
-use crate::base::ids::Incarnation;
-use crate::base::limits::NODE_ID_MAX;
-use crate::base::text::shown;
-use crate::base::units::counted;
-use crate::client::{Cluster, Error, Member, MemberStep, Members};
-use crate::ops::health::archive::{count_missing, find_consumer_without_lists};
-use crate::ops::health::standbys::{describe_standby, describe_time, progress_to_json};
 use crate::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;

@@ -35,6 +35,7 @@ mod web;
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
+use tercet_node::log::Disk;
 
 use self::backup::{BackupOptions, RestoreOptions};
 use self::certs::CertsOptions;
@@ -68,7 +69,6 @@ use super::ExtendNode;
 use super::bench::args::BenchOptions;
 use super::terminal::exit::Outcome;
 use super::terminal::output::stop_blocking_on_stderr;
-use crate::log::Disk;
 
 /// A replicated, durable event log: stores events in the same order on several nodes.
 #[derive(Parser)]

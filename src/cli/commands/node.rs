@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use tercet_node::host::echo::Echo;
+use tercet_node::lifecycle::Node;
+use tercet_node::log::Disk;
 
 use crate::args::node::{NodeOptions, explain_bad_dir_name, settings};
-use crate::host::echo::Echo;
-use crate::lifecycle::Node;
-use crate::log::Disk;
 use crate::terminal::exit::Outcome;
 use crate::terminal::interrupt::{exit_at_second, node_signals};
 use crate::terminal::log_lines;

@@ -4,12 +4,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use tercet_client::{Cluster, Producer};
+use tercet_core::base::text::{escape, shown};
+use tercet_core::base::units::age_text;
+use tercet_ops::health::lists::{producer_json, producers_json};
 
 use crate::args::connect::{self, ClusterOptions};
-use crate::base::text::{escape, shown};
-use crate::base::units::age_text;
-use crate::client::{Cluster, Producer};
-use crate::ops::health::lists::{producer_json, producers_json};
 use crate::terminal::exit::Outcome;
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;

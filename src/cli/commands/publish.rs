@@ -14,18 +14,18 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
+use tercet_client::{Cluster, Due, check_timer_name, later_table};
+use tercet_core::base::pace::Pace;
+use tercet_ops::forms::place::parse_due_time;
+use tercet_ops::import::engine::{self, Job, Report, Stop};
+use tercet_ops::import::event::{Fields, id_prefix};
+use tercet_ops::import::input::{Input, Rules};
+use tercet_ops::import::tally::Tally;
 
 use crate::args::connect::{self, TlsOptions};
 use crate::args::{parse_delay, parse_rate, parse_timeout};
-use crate::base::pace::Pace;
-use crate::client::{Cluster, Due, check_timer_name, later_table};
 use crate::events::ack_log::AckLog;
 use crate::events::import::{Ended, Terminal, open_input};
-use crate::ops::forms::place::parse_due_time;
-use crate::ops::import::engine::{self, Job, Report, Stop};
-use crate::ops::import::event::{Fields, id_prefix};
-use crate::ops::import::input::{Input, Rules};
-use crate::ops::import::tally::Tally;
 use crate::terminal::exit::{Failure, Outcome, USAGE};
 use crate::terminal::interrupt::{GRACE, Interrupt};
 use crate::terminal::output;

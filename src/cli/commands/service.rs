@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use tercet_ops::health::service::require_state;
 
 use crate::args::connect::{self, TlsOptions};
 use crate::args::parse_timeout;
-use crate::ops::health::service::require_state;
 use crate::terminal::exit::{Failure, Outcome};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;

@@ -8,17 +8,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use tercet_client::{Cluster, Error, Member, NodeStatus};
+use tercet_core::base::document::Document;
+use tercet_ops::health::consumers::ConsumerSummary;
+use tercet_ops::health::problems::{Problem, find_problems, storage, write_problem};
+use tercet_ops::health::report::status_json;
+use tercet_ops::health::service::{can_compare_states, describe_services, require_service};
+use tercet_ops::health::standbys::{describe_standbys, role_of};
+use tercet_ops::health::tables::require_tables;
+use tercet_ops::health::{ANSWER_TIMEOUT, Row, checksum_text, last_jump, no_answer, slowest};
 
 use crate::args::connect::{self, TlsOptions};
-use crate::base::document::Document;
-use crate::client::{Cluster, Error, Member, NodeStatus};
-use crate::ops::health::consumers::ConsumerSummary;
-use crate::ops::health::problems::{Problem, find_problems, storage, write_problem};
-use crate::ops::health::report::status_json;
-use crate::ops::health::service::{can_compare_states, describe_services, require_service};
-use crate::ops::health::standbys::{describe_standbys, role_of};
-use crate::ops::health::tables::require_tables;
-use crate::ops::health::{ANSWER_TIMEOUT, Row, checksum_text, last_jump, no_answer, slowest};
 use crate::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
 use crate::terminal::output;
 
@@ -257,14 +257,15 @@ fn to_cells(server: &str, status: &NodeStatus) -> Vec<String> {
         status.flushed_index.to_string(),
         offsets,
         format!("{}@{}", checksum_text(status.log_checksum), status.log_checksum_index),
-        crate::base::units::show_ns(status.uptime.as_nanos() as u64),
+        tercet_core::base::units::show_ns(status.uptime.as_nanos() as u64),
     ]
 }
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::protocol::client::NodeRole;
+
     use super::describe_versions;
-    use crate::protocol::client::NodeRole;
     use crate::sample_status::status;
 
     #[test]

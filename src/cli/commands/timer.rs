@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use serde_json::json;
+use tercet_client::{DueTime, Timer, Timers};
+use tercet_core::base::text::{escape, shown};
+use tercet_core::base::units::{age_text, utc_text};
+use tercet_ops::forms::rows::timers_json;
 
 use crate::args::connect::{self, ClusterOptions};
-use crate::base::text::{escape, shown};
-use crate::base::units::{age_text, utc_text};
-use crate::client::{DueTime, Timer, Timers};
-use crate::ops::forms::rows::timers_json;
 use crate::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::terminal::interrupt::{GRACE, Interrupt};
 use crate::terminal::output;

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use tercet_ops::forms::transaction::{JSON_BYTES_MAX, Stored, commit, parse, to_json};
+use tercet_ops::import::event::id_prefix;
 
 use crate::args::connect::{self, ClusterOptions};
 use crate::events::import::open_input;
-use crate::ops::forms::transaction::{JSON_BYTES_MAX, Stored, commit, parse, to_json};
-use crate::ops::import::event::id_prefix;
 use crate::terminal::exit::{Failure, Outcome, reserve_code_1};
 use crate::terminal::interrupt::{GRACE, Interrupt};
 use crate::terminal::output;

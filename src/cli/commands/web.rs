@@ -1,19 +1,21 @@
-//! The arguments of `tercet web`, and its start and stop. `crate::web` is the server.
+//! The arguments of `tercet web`, and its start and stop. `tercet_gateway::web` is the server.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use tercet_gateway::web::{
+    Options, READER_DESCRIPTORS, READERS_MAX, Server, StartError, TIMEOUT, parse_origin,
+};
+use tercet_node::lifecycle::raise_file_limit;
+use tercet_ops::health::ANSWER_TIMEOUT;
 
 use crate::args::connect::{self, TlsOptions};
-use crate::lifecycle::raise_file_limit;
-use crate::ops::health::ANSWER_TIMEOUT;
 use crate::terminal::exit::{Failure, Outcome};
 use crate::terminal::heap::limit_heaps;
 use crate::terminal::interrupt::{exit_at_second, node_signals};
 use crate::terminal::output::print_stderr;
-use crate::web::{Options, READER_DESCRIPTORS, READERS_MAX, Server, StartError, TIMEOUT, parse_origin};
 
 #[derive(Args)]
 #[command(

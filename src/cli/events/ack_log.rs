@@ -9,8 +9,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::base::files::sync_parent;
-use crate::client::Ack;
+use tercet_client::Ack;
+use tercet_core::base::files::sync_parent;
+
 use crate::terminal::exit::{FAILED, Failure};
 
 /// The longest time that a line waits in the buffer. The rest of the 5 ms is for the poll before it.

@@ -9,15 +9,15 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
+use tercet_client::{Ack, Error, Publisher};
+use tercet_core::base::shell::shell_word;
+use tercet_core::base::units::counted;
+use tercet_ops::import::engine::{Observer, Progress, ReusedIds, Stop};
+use tercet_ops::import::input::InputEnd;
+use tercet_ops::import::lines::LineNumbers;
+use tercet_ops::import::tally::Tally;
 
 use super::ack_log::AckLog;
-use crate::base::shell::shell_word;
-use crate::base::units::counted;
-use crate::client::{Ack, Error, Publisher};
-use crate::ops::import::engine::{Observer, Progress, ReusedIds, Stop};
-use crate::ops::import::input::InputEnd;
-use crate::ops::import::lines::LineNumbers;
-use crate::ops::import::tally::Tally;
 use crate::terminal::exit::{Failure, INTERRUPTED, USAGE};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;

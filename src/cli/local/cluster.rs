@@ -13,15 +13,15 @@ use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use tercet_client::Cluster;
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::text::shown;
+use tercet_node::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_PREFIX};
+use tercet_node::host::cores::{confine, join_cores};
+use tercet_node::host::node_process::{NodeProcess, POLL_INTERVAL, append_to, node_command};
+use tercet_node::host::ports::free_addresses;
+use tercet_node::settings::ThreadSettings;
 
-use crate::base::ids::NodeId;
-use crate::base::text::shown;
-use crate::client::Cluster;
-use crate::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_PREFIX};
-use crate::host::cores::{confine, join_cores};
-use crate::host::node_process::{NodeProcess, POLL_INTERVAL, append_to, node_command};
-use crate::host::ports::free_addresses;
-use crate::settings::ThreadSettings;
 use crate::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::terminal::output::print_stderr;
 
@@ -294,7 +294,7 @@ fn prepare_node(
     write_private(&config, &settings.render())
         .map_err(|error| Failure::usage(format!("cannot write {}: {error}", config.display())))?;
     if !data_dir.join("identity").exists() {
-        crate::lifecycle::format(&settings)?;
+        tercet_node::lifecycle::format(&settings)?;
     }
     let log = plan.quiet.then(|| plan.dir.join(format!("node-{}.log", own.id)));
     Ok(LocalNode {

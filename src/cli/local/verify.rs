@@ -5,11 +5,12 @@
 
 use std::path::Path;
 
-use crate::backup::{Input, StoreError, read_options};
-use crate::base::ids::LogIndex;
-use crate::entry::EntryView;
-use crate::lifecycle::NodeFailure;
-use crate::log::{DiskErrorKind, IdentityError, LogError, VerifyReport};
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::EntryView;
+use tercet_node::backup::{Input, StoreError, read_options};
+use tercet_node::lifecycle::NodeFailure;
+use tercet_node::log::{DiskErrorKind, IdentityError, LogError, VerifyReport};
+
 use crate::terminal::exit::{CORRUPT, Failure};
 
 /// Damage that a check found.
@@ -57,7 +58,7 @@ pub fn check(
         }
         visitor(entry, hint);
     };
-    let verified = crate::log::verify(&input.disk, &input.dir, &read_options(), &mut check_entry);
+    let verified = tercet_node::log::verify(&input.disk, &input.dir, &read_options(), &mut check_entry);
     input.disk.check().map_err(CheckError::Store)?;
     let report = verified.map_err(CheckError::Log)?;
     match first_invalid {

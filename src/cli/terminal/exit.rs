@@ -4,12 +4,13 @@
 use std::fmt::Display;
 use std::process::ExitCode;
 
+use tercet_client::ErrorKind;
+use tercet_core::base::text::shown;
+use tercet_node::backup::{BackupError, StoreError};
+use tercet_ops::forms::place::BadPlace;
+use tercet_ops::health::Unhealthy;
+
 use super::output::print_stderr;
-use crate::backup::{BackupError, StoreError};
-use crate::base::text::shown;
-use crate::client::ErrorKind;
-use crate::ops::forms::place::BadPlace;
-use crate::ops::health::Unhealthy;
 
 pub const FAILED: u8 = 1;
 /// Bad arguments, configuration or environment.
@@ -100,9 +101,9 @@ pub fn reserve_code_1(failure: Failure) -> Failure {
     Failure { code, ..failure }
 }
 
-impl From<crate::lifecycle::NodeFailure> for Failure {
-    fn from(error: crate::lifecycle::NodeFailure) -> Self {
-        crate::lifecycle::NodeError::from(error).into()
+impl From<tercet_node::lifecycle::NodeFailure> for Failure {
+    fn from(error: tercet_node::lifecycle::NodeFailure) -> Self {
+        tercet_node::lifecycle::NodeError::from(error).into()
     }
 }
 
@@ -143,20 +144,20 @@ impl From<Unhealthy> for Failure {
     }
 }
 
-impl From<crate::lifecycle::NodeError> for Failure {
-    fn from(error: crate::lifecycle::NodeError) -> Self {
+impl From<tercet_node::lifecycle::NodeError> for Failure {
+    fn from(error: tercet_node::lifecycle::NodeError) -> Self {
         Self::new(error.exit_code(), error)
     }
 }
 
-impl From<crate::config::ConfigError> for Failure {
-    fn from(error: crate::config::ConfigError) -> Self {
+impl From<tercet_node::config::ConfigError> for Failure {
+    fn from(error: tercet_node::config::ConfigError) -> Self {
         Self::usage(error)
     }
 }
 
-impl From<crate::client::Error> for Failure {
-    fn from(error: crate::client::Error) -> Self {
+impl From<tercet_client::Error> for Failure {
+    fn from(error: tercet_client::Error) -> Self {
         Self { kind: Some(error.kind()), ..Self::new(error.exit_code(), error) }
     }
 }
@@ -175,8 +176,9 @@ impl From<rcgen::Error> for Failure {
 
 #[cfg(test)]
 mod tests {
+    use tercet_client::Error;
+
     use super::{Failure, UNAVAILABLE, reserve_code_1};
-    use crate::client::Error;
 
     #[test]
     fn stored_write_never_exits_as_refused() {

@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 use rustix::process::Pid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
+use tercet_client::Waker;
 
 use super::exit::{Failure, INTERRUPTED};
 use super::output::{exit_after_stderr, print_stderr, stop_blocking_on_stderr};
-use crate::client::Waker;
 
 /// How long a command may run after the first signal.
 pub const GRACE: Duration = Duration::from_secs(2);

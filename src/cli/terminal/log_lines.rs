@@ -11,6 +11,11 @@ use std::time::Duration;
 
 use rustix::thread::{CpuSet, sched_setaffinity};
 use serde_json::Value;
+use tercet_client::take_unacknowledged;
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::units::counted;
+use tercet_node::config::LogFormat;
+use tercet_node::lifecycle::RaftStatus;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
@@ -22,11 +27,6 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 
 use super::streams::Stderr;
-use crate::base::ids::NodeId;
-use crate::base::units::counted;
-use crate::client::take_unacknowledged;
-use crate::config::LogFormat;
-use crate::lifecycle::RaftStatus;
 
 /// Lines that wait for a blocked stderr. Further lines are dropped.
 const QUEUED_LINES_MAX: usize = 1024;
@@ -184,7 +184,7 @@ fn to_json(node_id: NodeId, level: &str, message: &str) -> String {
         let role = if is_leader { "leader" } else { "follower" };
         format!(",\"role\":\"{role}\",\"term\":{term}")
     });
-    let message = crate::ops::forms::json::to_json_line(&Value::from(message));
+    let message = tercet_ops::forms::json::to_json_line(&Value::from(message));
     let message = String::from_utf8_lossy(message.trim_ascii_end());
     format!(
         "{{\"time\":\"{time}\",\"level\":\"{level}\",\"node_id\":{node_id}{leadership},\"message\":{message}}}"

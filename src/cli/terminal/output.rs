@@ -21,7 +21,7 @@ pub use super::log_lines::{
     exit_after_stderr, finish_stderr, init_logging, print_stderr, stop_blocking_on_stderr,
 };
 pub use super::streams::{Stdin, Stdout};
-use crate::ops::forms::json::to_json_line;
+use tercet_ops::forms::json::to_json_line;
 
 /// The longest pause between two looks at a pipe whose reader is slow.
 const TAKEN_PAUSE_MAX: Duration = Duration::from_millis(50);

@@ -7,16 +7,17 @@
 //!
 //! Only `change_archive` changes the cluster. The other calls only read; they need `&mut` for the connections.
 
-use super::members::judge_rule_change;
-use crate::base::bytes::ByteReader;
-use crate::base::ids::Offset;
-use crate::cluster::Cluster;
-use crate::entry::{ArchiveRules, ArchivedTopics, FOREVER_NS, Passing, Span};
-use crate::error::Error;
-use crate::protocol::archive::{
+use tercet_core::base::bytes::ByteReader;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{ArchiveRules, ArchivedTopics, FOREVER_NS, Passing, Span};
+use tercet_core::protocol::archive::{
     ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
 };
-use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
+use tercet_core::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
+
+use super::members::judge_rule_change;
+use crate::cluster::Cluster;
+use crate::error::Error;
 use crate::requests::single::{Pending, Requester, Verdict};
 
 /// A change of the rules makes their copy begin again.

@@ -4,12 +4,13 @@
 
 use std::time::Duration;
 
-use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
+use tercet_core::base::ids::{ClusterId, LogIndex, NodeId, Offset};
+use tercet_core::entry::{ArchiveRules, Entry};
+use tercet_core::protocol::archive::{ArchiveAnswer, ArchiveQuestion, Piece, PieceRequest};
+use tercet_core::protocol::client::{ClientMessage, CopyKind, ServerMessage, StatusReply};
+
 use crate::cluster::Cluster;
-use crate::entry::{ArchiveRules, Entry};
 use crate::error::Error;
-use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, Piece, PieceRequest};
-use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage, StatusReply};
 use crate::requests::single::{Requester, Verdict};
 
 /// The first attempt to copy a large checkpoint may only make the follower encode it.

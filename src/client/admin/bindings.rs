@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
+use tercet_core::protocol::client::{ClientMessage, ConsumerBinding, ServerMessage};
+
 use crate::error::Error;
-use crate::protocol::client::{ClientMessage, ConsumerBinding, ServerMessage};
 use crate::requests::single::{Requester, Verdict, judge_consumer_error};
 
 impl Requester {
@@ -35,13 +36,13 @@ impl Requester {
 impl crate::cluster::Cluster {
     #[doc(hidden)]
     pub fn fetch_binding(&self, name: &str) -> Result<ConsumerBinding<'static>, Error> {
-        crate::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;
+        crate::producer_name::check_consumer_name(tercet_core::entry::consumer_of(name))?;
         Requester::new(self)?.fetch_binding(name)
     }
 
     #[doc(hidden)]
     pub fn find_binding(&self, name: &str) -> Result<Option<ConsumerBinding<'static>>, Error> {
-        crate::producer_name::check_consumer_name(crate::entry::consumer_of(name))?;
+        crate::producer_name::check_consumer_name(tercet_core::entry::consumer_of(name))?;
         Requester::new(self)?.find_binding(name)
     }
 }

@@ -7,21 +7,22 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::admin::archive::Reader;
-use crate::base::ids::{COUNTER_MAX, Offset};
-use crate::base::text::shown;
-use crate::cluster::Cluster;
-use crate::entry::{consumer_of, partitions_in, split_partition};
-use crate::error::Error;
-use crate::producer_name::check_consumer_name;
-use crate::protocol::client::{
+use tercet_core::base::ids::{COUNTER_MAX, Offset};
+use tercet_core::base::text::shown;
+use tercet_core::entry::{consumer_of, partitions_in, split_partition};
+use tercet_core::protocol::client::{
     ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, Opening, RequestErrorCode,
     SEARCHED_BYTES_MAX, SEARCHED_MAX, ServerMessage, Waiting, WorkerRow,
 };
+
+use crate::admin::archive::Reader;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::producer_name::check_consumer_name;
 use crate::requests::single::{Requester, Verdict, judge_consumer_error};
 
 /// How long the leader may search for waiting events. The next call continues there.
-const SEARCH_NS: u64 = 3 * crate::base::clock::NS_PER_S;
+const SEARCH_NS: u64 = 3 * tercet_core::base::clock::NS_PER_S;
 
 /// A consumer that the cluster knows, and how far it is behind.
 ///
@@ -223,7 +224,7 @@ impl Cluster {
         let mut all: Vec<ConsumerStatus> = Vec::new();
         loop {
             let after = all.last().map_or("", |last| &last.name);
-            let question = crate::protocol::archive::ArchiveQuestion::Consumers { topic, after };
+            let question = tercet_core::protocol::archive::ArchiveQuestion::Consumers { topic, after };
             let page = requester.ask(
                 |request_id, _| ClientMessage::AskArchive { request_id, question },
                 |answer| judge_rows(after, answer),

@@ -1,10 +1,11 @@
 //! Shows and changes how long the ids of events last.
 
+use tercet_core::base::limits::{IDS_MAX, TOPIC_BYTES_MAX};
+use tercet_core::protocol::client::{ClientMessage, IdsChange};
+
 use super::members::judge_rule_change;
-use crate::base::limits::{IDS_MAX, TOPIC_BYTES_MAX};
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::protocol::client::{ClientMessage, IdsChange};
 use crate::requests::single::Requester;
 
 impl Cluster {
@@ -32,11 +33,11 @@ impl Cluster {
     }
 
     #[doc(hidden)]
-    pub fn list_ids(&self) -> Result<crate::protocol::client::IdsReply<'static>, Error> {
+    pub fn list_ids(&self) -> Result<tercet_core::protocol::client::IdsReply<'static>, Error> {
         Requester::new(self)?.ask(
             |request_id, _| ClientMessage::ListIds { request_id },
             |answer| match answer {
-                crate::protocol::client::ServerMessage::Ids(ids) => {
+                tercet_core::protocol::client::ServerMessage::Ids(ids) => {
                     Some(super::Verdict::Done((**ids).to_owned()))
                 }
                 _ => None,

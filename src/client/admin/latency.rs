@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use crate::cluster::Cluster;
 use crate::error::Error;
-pub use crate::protocol::client::STAGES;
-use crate::protocol::client::{ClientMessage, EventTimes, LatencyReply, ServerMessage};
+pub use tercet_core::protocol::client::STAGES;
+use tercet_core::protocol::client::{ClientMessage, EventTimes, LatencyReply, ServerMessage};
+
 use crate::requests::single::{Requester, Verdict};
 
 /// The leader's measurements.

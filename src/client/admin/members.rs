@@ -10,17 +10,18 @@
 
 use std::time::{Duration, Instant};
 
+use tercet_core::base::address::{Address, AddressError};
+use tercet_core::base::ids::{ClusterId, Incarnation, NodeId};
+use tercet_core::protocol::client::{
+    ChangeKind, ChangeOutcome, ClientMessage, LeaderMembers, MemberChange, MemberRow, MembersAnswer,
+    NodeRole, ProducerRow, RequestErrorCode, ServerMessage,
+};
+
 use crate::admin::status::{NodeStatus, StandbyProgress};
-use crate::base::address::{Address, AddressError};
-use crate::base::ids::{ClusterId, Incarnation, NodeId};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::error::warn::GivenWarnings;
 use crate::producer_name::check_name;
-use crate::protocol::client::{
-    ChangeKind, ChangeOutcome, ClientMessage, LeaderMembers, MemberChange, MemberRow, MembersAnswer,
-    NodeRole, ProducerRow, RequestErrorCode, ServerMessage,
-};
 use crate::requests::single::{Requester, Verdict};
 
 /// A learner that is disconnected for this long gives way to another incarnation that tries to connect. Longer than the
@@ -611,7 +612,7 @@ pub(super) fn judge_rule_change(answer: &ServerMessage<'_>) -> Option<Verdict<()
             Some(Verdict::Retry(None))
         }
         ServerMessage::RequestError {
-            code: crate::protocol::client::RequestErrorCode::BadFilter,
+            code: tercet_core::protocol::client::RequestErrorCode::BadFilter,
             text,
             ..
         } => Some(Verdict::Failed(Error::BadName(text.to_owned()))),

@@ -13,11 +13,12 @@ pub(super) mod topics;
 pub(super) mod transfer;
 pub(super) mod write_times;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::protocol::client::{ClientMessage, CommitAnswer, ServerMessage};
+
 use super::cluster::Cluster;
 use super::error::Error;
 use super::requests::single::{Requester, Verdict};
-use crate::base::ids::{LogIndex, Offset};
-use crate::protocol::client::{ClientMessage, CommitAnswer, ServerMessage};
 
 /// The end of the committed log.
 pub(super) struct Committed {

@@ -2,10 +2,11 @@
 //!
 //! The request names what the state must include, and is repeated until the leader has such a result. So an election loses nothing.
 
-use crate::base::ids::{LogIndex, NodeId};
+use tercet_core::base::ids::{LogIndex, NodeId};
+use tercet_core::protocol::client::{ClientMessage, CompareOutcome, CompareRequest, ServerMessage};
+
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::protocol::client::{ClientMessage, CompareOutcome, CompareRequest, ServerMessage};
 use crate::requests::single::{Requester, Verdict};
 
 #[doc(hidden)]

@@ -10,15 +10,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::base::ids::{ClusterId, Offset};
-use crate::base::status::{NodeMetrics, PeerMetrics, StatusText, TextKind};
-use crate::cluster::{Cluster, Server, explain_other_id};
-use crate::entry::Durability;
-use crate::error::Error;
-use crate::links::{Flow, Handler, LinkRef, Links};
-use crate::protocol::client::{
+use tercet_core::base::ids::{ClusterId, Offset};
+use tercet_core::base::status::{NodeMetrics, PeerMetrics, StatusText, TextKind};
+use tercet_core::entry::Durability;
+use tercet_core::protocol::client::{
     ClientHelloAccept, ClientMessage, NodeRole, Purpose, ServerMessage, StatusReply,
 };
+
+use crate::cluster::{Cluster, Server, explain_other_id};
+use crate::error::Error;
+use crate::links::{Flow, Handler, LinkRef, Links};
 use crate::requests::question::Question;
 
 const INBOX_BYTES: usize = 32 << 10;

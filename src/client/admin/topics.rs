@@ -5,12 +5,13 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{ArchivedTopic, Span, TopicCounts, TopicRow};
+use tercet_core::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
+
 use crate::StartAt;
-use crate::base::ids::Offset;
 use crate::cluster::Cluster;
-use crate::entry::{ArchivedTopic, Span, TopicCounts, TopicRow};
 use crate::error::Error;
-use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
 use crate::requests::single::{Requester, Verdict};
 use crate::subscriber::filter::Filter;
 

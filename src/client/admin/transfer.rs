@@ -2,10 +2,11 @@
 //!
 //! The old leader's reply can be outdated, so the new term comes from a status. A transfer changes no membership.
 
-use crate::base::ids::NodeId;
+use tercet_core::base::ids::NodeId;
+use tercet_core::protocol::client::{ClientMessage, NodeRole, ServerMessage, TransferOutcome};
+
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::protocol::client::{ClientMessage, NodeRole, ServerMessage, TransferOutcome};
 use crate::requests::single::{Requester, Verdict};
 
 impl Cluster {

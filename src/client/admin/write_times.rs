@@ -6,16 +6,17 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tercet_core::base::ids::Offset;
+use tercet_core::base::units::utc_text;
+use tercet_core::entry::{Span, TopicRow};
+use tercet_core::protocol::archive::{ArchiveAnswer, ArchiveQuestion};
+use tercet_core::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
+
 use crate::admin::archive::Reader;
-use crate::base::ids::Offset;
-use crate::base::units::utc_text;
 use crate::cluster::Cluster;
 use crate::cluster::check::{CHECK_INTERVAL, Check};
-use crate::entry::{Span, TopicRow};
 use crate::error::Error;
 use crate::error::warn::log_warnings;
-use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion};
-use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 use crate::requests::single::{Requester, Verdict};
 use crate::subscriber::filter::Filter;
 use crate::system::unix_ns;

@@ -10,10 +10,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::base::address::Address;
-use crate::base::ids::{ClusterId, NodeId};
-use crate::base::limits::NODES_MAX;
-use crate::protocol::client::{MemberStart, Purpose};
+use tercet_core::base::address::Address;
+use tercet_core::base::ids::{ClusterId, NodeId};
+use tercet_core::base::limits::NODES_MAX;
+use tercet_core::protocol::client::{MemberStart, Purpose};
+
 use crate::system::process::lock_unless_forked;
 
 /// While a node moves, some nodes report its old address and some its new one.
@@ -203,10 +204,11 @@ impl KnownAddresses {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::address::Address;
+    use tercet_core::base::ids::{ClusterId, Incarnation, NodeId, StartId};
+    use tercet_core::protocol::client::Purpose;
+
     use super::{KnownAddresses, MemberStart, REPORTS_MAX, Starts};
-    use crate::base::address::Address;
-    use crate::base::ids::{ClusterId, Incarnation, NodeId, StartId};
-    use crate::protocol::client::Purpose;
 
     fn at(port: u16) -> Address {
         Address::Name { host: "node".to_owned(), port }

@@ -14,18 +14,19 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
+use tercet_core::base::address::{Address, AddressError};
+use tercet_core::base::ids::ClusterId;
+use tercet_core::base::limits::NODES_MAX;
+use tercet_core::base::text::shown;
+use tercet_core::base::threads::spawn_without_signals;
+use tercet_core::base::units::age_text;
+use tercet_core::net::{CredentialFiles, Credentials, LookUp, look_up};
+
 use super::error::Error;
 use super::system::{Os, Stopwatch, System};
-use crate::base::address::{Address, AddressError};
-use crate::base::ids::ClusterId;
-use crate::base::limits::NODES_MAX;
-use crate::base::text::shown;
-use crate::base::threads::spawn_without_signals;
-use crate::base::units::age_text;
 use crate::cluster::addresses::KnownAddresses;
 use crate::cluster::check::Check;
 use crate::error::warn::warn;
-use crate::net::{CredentialFiles, Credentials, LookUp, look_up};
 
 /// Once one server has an address, the lookups of the others have this much more time.
 const OTHER_LOOKUPS_LIMIT: Duration = Duration::from_millis(100);

@@ -10,14 +10,15 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::ids::{Epoch, ProducerId, Sequence};
+use tercet_core::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
+use tercet_core::entry::{PARTITIONS, Replay};
+use tercet_core::protocol::client::{Advance, ClientMessage, ConsumerOpened};
+
 use super::outputs::Outputs;
 use super::partitions::Progress;
-use crate::base::ids::{Epoch, ProducerId, Sequence};
-use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
-use crate::entry::{PARTITIONS, Replay};
 use crate::error::Error;
 use crate::links::{LinkRef, Links};
-use crate::protocol::client::{Advance, ClientMessage, ConsumerOpened};
 use crate::requests::queue::Answer;
 
 struct Request {

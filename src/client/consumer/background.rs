@@ -13,8 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use tercet_core::base::threads::spawn_without_signals;
+
 use super::driver::Driver;
-use crate::base::threads::spawn_without_signals;
 use crate::error::Error;
 use crate::error::warn::warn;
 use crate::system::process::Process;

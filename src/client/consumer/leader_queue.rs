@@ -11,13 +11,14 @@
 
 use std::time::Duration;
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::entry::partitions_in;
+use tercet_core::protocol::client::{Purpose, ServerMessage};
+
 use super::engine::{Deadline, Engine};
-use crate::base::clock::NS_PER_MS;
 use crate::cluster::Cluster;
-use crate::entry::partitions_in;
 use crate::error::Error;
 use crate::links::{LinkRef, Links, Waker};
-use crate::protocol::client::{Purpose, ServerMessage};
 use crate::requests::queue::{Answer, Queue, Requests, SHORT_WAIT};
 use crate::requests::single::Requester;
 use crate::system::ns;

@@ -6,8 +6,8 @@
 //!
 //! A `work` request is the program's heartbeat, and its reply is the assignment. Sets of partitions have one bit for each partition.
 
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::protocol::client::WORKER_SILENCE_NS;
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::protocol::client::WORKER_SILENCE_NS;
 
 /// No event starts later than this after the last reply.
 const AFTER_REPLY_NS: u64 = 2 * NS_PER_S;
@@ -103,8 +103,9 @@ impl Lease {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::clock::NS_PER_MS;
+
     use super::{Lease, WorkRequest};
-    use crate::base::clock::NS_PER_MS;
 
     const fn ms(ms: u64) -> u64 {
         ms * NS_PER_MS

@@ -5,6 +5,10 @@
 //!
 //! Opening changes the cluster: it creates a new consumer and stores its start, and increases the epoch of each assigned partition.
 
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{PARTITIONS, Passing};
+use tercet_core::protocol::client::Opening;
+
 use super::Consumer;
 use super::background::Handle;
 use super::driver::Driver;
@@ -15,14 +19,11 @@ use super::partitions::{BEHIND, FRONT};
 use super::readers::Readers;
 use super::worker::Worker;
 use crate::admin::archive::Reader;
-use crate::base::ids::Offset;
 use crate::cluster::Cluster;
 use crate::consumer::standby::Standby;
-use crate::entry::{PARTITIONS, Passing};
 use crate::error::Error;
 use crate::error::warn::warn;
 use crate::producer_name::check_consumer_name;
-use crate::protocol::client::Opening;
 use crate::read::{Read, ReadFrom};
 use crate::requests::single::Requester;
 use crate::subscriber::filter::Filter;

@@ -7,18 +7,19 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::partitions::Progress;
-use crate::base::ids::{Offset, Sequence};
-use crate::base::limits::{
+use tercet_core::base::ids::{Offset, Sequence};
+use tercet_core::base::limits::{
     BATCH_EVENTS_MAX, EVENT_BYTES_MAX, REPLY_BYTES_MAX, SERVICE_OUTPUTS_BYTES_MAX, WRITES_MAX,
 };
-use crate::base::text::shown;
-use crate::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
-use crate::entry::{
+use tercet_core::base::text::shown;
+use tercet_core::entry::{
     DEAD_LETTER_SUFFIX, EventParts, EventView, INCOMPLETE_LETTER, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
     LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, REPLY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, Trace,
     checked_events, encode_event, next_checked,
 };
+
+use super::partitions::Progress;
+use crate::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
 use crate::error::Error;
 use crate::publisher::Event;
 use crate::subscriber::StoredEvent;

@@ -13,10 +13,11 @@
 //! A set of partitions is a `u64` with one bit for each partition. A partition's *backlog* is the events that the log had at its opening.
 //! Only those can have crashed an earlier program.
 
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::partitions_in;
+use tercet_core::protocol::client::{ConsumerOpened, Suspects};
+
 use super::retry_policy::{Attempts, USUAL_MAX};
-use crate::base::ids::Offset;
-use crate::entry::partitions_in;
-use crate::protocol::client::{ConsumerOpened, Suspects};
 
 /// The reader of most partitions.
 pub(super) const FRONT: usize = 0;
@@ -445,8 +446,9 @@ impl Partitions {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::Offset;
+
     use super::{BEHIND, FRONT, Failure, NEAR, Partitions, State};
-    use crate::base::ids::Offset;
 
     fn open(partitions: &mut Partitions, partition: usize, position: u64) {
         partitions.list[partition].position = Offset(position);

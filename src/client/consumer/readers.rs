@@ -10,11 +10,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{Passing, partition_of};
+
 use super::advances::Advances;
 use super::partitions::{BEHIND, FRONT, NEAR, Partitions, Retry, State};
 use super::requests::ConsumerRequests;
-use crate::base::ids::Offset;
-use crate::entry::{Passing, partition_of};
 use crate::error::Error;
 use crate::subscriber::{KeptEvent, StoredEvent, Subscriber};
 use crate::wait::sealed::Wait;

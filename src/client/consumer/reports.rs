@@ -2,10 +2,11 @@
 //!
 //! [`Reports`] only logs, and remembers what it has logged. It decides nothing about retries.
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::Offset;
+
 use super::readers::Found;
 use super::worker::{OtherProgram, Worker};
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::Offset;
 use crate::error::warn::warn;
 
 /// At most one failed attempt is reported in this time.

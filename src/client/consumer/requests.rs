@@ -11,19 +11,20 @@
 
 use std::time::Duration;
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::ProducerId;
+use tercet_core::entry::{PARTITIONS, partition_name, partitions_in};
+use tercet_core::protocol::client::{
+    AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, RequestErrorCode, ServerMessage, Suspects,
+};
+
 use super::advances::{Advances, IdParts, Load, split_id};
 use super::outputs::Outputs;
 use super::partitions::Progress;
 use super::worker::{WORK_ID, Worker};
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::ProducerId;
-use crate::entry::{PARTITIONS, partition_name, partitions_in};
 use crate::error::Error;
 use crate::error::warn::warn;
 use crate::links::{LinkRef, Links};
-use crate::protocol::client::{
-    AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, RequestErrorCode, ServerMessage, Suspects,
-};
 use crate::requests::queue::{Answer, Requests};
 use crate::requests::single::{Verdict, judge_consumer_error};
 

@@ -9,7 +9,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use crate::base::ids::ClusterId;
+use tercet_core::base::ids::ClusterId;
+
 use crate::subscriber::filter::Filter;
 use crate::system::process::lock_unless_forked;
 

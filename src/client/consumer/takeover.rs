@@ -4,7 +4,7 @@
 //! must then catch up. If that counted as slow, each new worker would lose the partitions again. [`Takeover`] only keeps the times;
 //! `worker.rs` leaves the current event out of its reports meanwhile.
 
-use crate::base::clock::NS_PER_S;
+use tercet_core::base::clock::NS_PER_S;
 
 /// The first event may take this long, or twice as long as at the last takeover. After that, the program may hang.
 const FIRST_EVENT_NS: u64 = 4 * NS_PER_S;
@@ -64,8 +64,9 @@ impl Takeover {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::clock::NS_PER_S;
+
     use super::Takeover;
-    use crate::base::clock::NS_PER_S;
 
     /// Begins an event, and returns for how many seconds it is excused.
     fn begin(takeover: &mut Takeover, is_first: bool, at_s: u64) -> usize {

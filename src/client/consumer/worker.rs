@@ -10,13 +10,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::Offset;
+use tercet_core::protocol::client::{Assignment, ClientMessage, Work};
+
 use super::lease::{Lease, WorkRequest};
 use super::takeover::Takeover;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::Offset;
 use crate::error::warn::warn;
 use crate::links::{LinkRef, Links};
-use crate::protocol::client::{Assignment, ClientMessage, Work};
 use crate::system::System;
 
 /// This bit is set in the id of each `work` request.

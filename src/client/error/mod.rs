@@ -9,15 +9,16 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 pub(super) use self::texts::{ROW_VALUE, TRANSACTION};
+use tercet_core::base::ids::{Incarnation, Offset};
+use tercet_core::base::shell::reset_command;
+use tercet_core::base::text::shown;
+use tercet_core::base::units::{counted, utc_text};
+use tercet_core::entry::{EntryError, Span};
+
 use self::texts::{
     advise_to_split, describe_deleted, describe_loss, describe_place, describe_reused_id,
     describe_reused_sequences, events, explain_not_acknowledged, explain_unknown_consumer,
 };
-use crate::base::ids::{Incarnation, Offset};
-use crate::base::shell::reset_command;
-use crate::base::text::shown;
-use crate::base::units::{counted, utc_text};
-use crate::entry::{EntryError, Span};
 use crate::subscriber::position::Position;
 
 /// Why a client's call failed.

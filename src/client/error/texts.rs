@@ -1,11 +1,12 @@
 //! The parts of error messages that depend on their values.
 
+use tercet_core::base::document::Document;
+use tercet_core::base::ids::Offset;
+use tercet_core::base::text::shown;
+use tercet_core::base::units::counted;
+use tercet_core::entry::{Span, explain_loss};
+
 use super::Error;
-use crate::base::document::Document;
-use crate::base::ids::Offset;
-use crate::base::text::shown;
-use crate::base::units::counted;
-use crate::entry::{Span, explain_loss};
 
 #[doc(hidden)]
 pub fn describe_reused_id(id: &[u8], offset: Option<u64>) -> String {

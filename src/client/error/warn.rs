@@ -7,7 +7,8 @@ use std::fmt::Display;
 use std::io::Write;
 use std::sync::Mutex;
 
-use crate::entry::explain_foreign_wildcard;
+use tercet_core::entry::explain_foreign_wildcard;
+
 use crate::system::process::lock_unless_forked;
 
 /// A process gives at most this many warnings of one kind: the filters and topics of `tercet web` come from its users.

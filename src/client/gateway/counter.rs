@@ -4,13 +4,14 @@
 //! The gateway asks often, so the connections stay open, and each count continues at an offset. Earlier counts can be wrong after a
 //! reconnect, so [`TopicCounter::has_reconnected`] reports that.
 
+use tercet_core::base::ids::{ClusterId, Offset};
+use tercet_core::entry::{ArchiveRules, ArchivedTopic, Span};
+use tercet_core::protocol::client::{ClientMessage, Purpose};
+
 use crate::admin::write_times::judge_offset;
-use crate::base::ids::{ClusterId, Offset};
 use crate::cluster::Cluster;
-use crate::entry::{ArchiveRules, ArchivedTopic, Span};
 use crate::error::Error;
 use crate::links::{LinkRef, Links};
-use crate::protocol::client::{ClientMessage, Purpose};
 use crate::requests::single::Requester;
 use crate::subscriber::StartAt;
 

@@ -7,18 +7,19 @@
 
 use std::time::Duration;
 
-use crate::admin::consumers::{ConsumerPage, ConsumerStatus};
-use crate::admin::members::Producer;
-use crate::base::ids::Offset;
-use crate::cluster::Cluster;
-use crate::entry::Passing;
-use crate::error::Error;
-use crate::links::{LinkRef, Links};
-use crate::protocol::archive::TopicPermissions;
-use crate::protocol::client::{
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::Passing;
+use tercet_core::protocol::archive::TopicPermissions;
+use tercet_core::protocol::client::{
     Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, Purpose, RequestErrorCode,
     ServerMessage, Suspects,
 };
+
+use crate::admin::consumers::{ConsumerPage, ConsumerStatus};
+use crate::admin::members::Producer;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::links::{LinkRef, Links};
 use crate::requests::queue::{Answer, Queue, Requests};
 use crate::requests::single::{Requester, Verdict, judge_consumer_error};
 

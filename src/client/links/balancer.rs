@@ -9,9 +9,10 @@
 //! This file only adds links and makes them due; `mod.rs` connects them. An *alias* is a link that was closed because its node was already
 //! connected. The first `policy.given` links are those of the user's list.
 
+use tercet_core::base::clock::NS_PER_MS;
+
 use super::link::{Link, Stage};
 use super::{LinkRef, Links, PAUSE_FIRST_NS, PAUSE_MAX_NS};
-use crate::base::clock::NS_PER_MS;
 
 /// The leader's own address gets this much time first. An election after a crash is over by then too.
 const DIRECT_NS: u64 = 50 * NS_PER_MS;

@@ -8,18 +8,19 @@
 //! A reply also updates the known cluster id, addresses and leader. The checks for copies remember the processes that a node names, and can
 //! ping another connection. An accepted connection gets the node's limits, and becomes `Ready`.
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::ClusterId;
+use tercet_core::base::limits::PREVIOUS_RELEASE;
+use tercet_core::protocol::client::{
+    ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, Leader, Purpose,
+};
+use tercet_core::protocol::frame::{ProtocolError, ProtocolOffer, RefuseCode, kind, negotiate};
+
 use super::link::{Link, Stage};
 use super::{Credit, GROUP, Handler, LinkRef, Links, REFUSED};
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::ClusterId;
-use crate::base::limits::PREVIOUS_RELEASE;
 use crate::cluster::explain_other_id;
 use crate::error::Error;
 use crate::error::warn::warn;
-use crate::protocol::client::{
-    ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, Leader, Purpose,
-};
-use crate::protocol::frame::{ProtocolError, ProtocolOffer, RefuseCode, kind, negotiate};
 
 /// Pause before the next attempt at an address whose node is already connected by another one.
 const ALIAS_PAUSE_NS: u64 = 30 * NS_PER_S;

@@ -5,10 +5,11 @@
 
 use std::io;
 
+use tercet_core::base::net::Invitation;
+use tercet_core::protocol::client::ClientMessage;
+
 use super::link::{Link, Stage};
 use super::{GROUP, LinkRef, Links};
-use crate::base::net::Invitation;
-use crate::protocol::client::ClientMessage;
 
 impl Links {
     pub(crate) fn uses_shared_memory(&self, link: LinkRef) -> bool {

@@ -2,9 +2,10 @@
 //!
 //! The `note_…` methods change the known leader, store its address, and make its next connection attempt due. They send nothing.
 
+use tercet_core::base::ids::{NodeId, Term};
+use tercet_core::protocol::client::Leader;
+
 use super::{LinkRef, Links};
-use crate::base::ids::{NodeId, Term};
-use crate::protocol::client::Leader;
 
 impl Links {
     /// The leader, as far as the nodes have reported it.

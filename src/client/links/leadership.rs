@@ -4,7 +4,7 @@
 //!
 //! [`Leadership`] changes only its own fields; `leader.rs` connects to the leader.
 
-use crate::base::ids::{NodeId, Term};
+use tercet_core::base::ids::{NodeId, Term};
 
 /// The newest known term that has a leader. A term has at most one, so the first report of it is enough.
 ///
@@ -58,8 +58,9 @@ impl Leadership {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{NodeId, Term};
+
     use super::Leadership;
-    use crate::base::ids::{NodeId, Term};
 
     const A: NodeId = NodeId(1);
     const B: NodeId = NodeId(2);

@@ -5,13 +5,14 @@
 
 use std::net::SocketAddr;
 
-use crate::base::address::Address;
-use crate::base::ids::NodeId;
-use crate::base::limits::FRAME_BYTES_MAX;
+use tercet_core::base::address::Address;
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::limits::FRAME_BYTES_MAX;
+use tercet_core::net::{ADDRESS_CHECK_NS, InBuffer, OutQueue, ReadUntil, Resolver};
+use tercet_core::protocol::frame::Protocol;
+
 use crate::cluster::addresses::Starts;
 use crate::error::Error;
-use crate::net::{ADDRESS_CHECK_NS, InBuffer, OutQueue, ReadUntil, Resolver};
-use crate::protocol::frame::Protocol;
 use crate::system::Stream;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

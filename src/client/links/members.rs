@@ -8,14 +8,15 @@
 //! So a client continues when nodes move. This file adds and replaces links, chooses their next address, and stores reported addresses for
 //! all clients of the `Cluster`. A *slot* is the index of a link; the first `policy.given` slots are the user's list.
 
+use tercet_core::base::address::Address;
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::{ClusterId, NodeId};
+use tercet_core::base::limits::NODES_MAX;
+use tercet_core::net::{LookUp, Resolver};
+use tercet_core::protocol::client::ClientHelloAccept;
+
 use super::link::{Link, Stage};
 use super::{LinkRef, Links};
-use crate::base::address::Address;
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::{ClusterId, NodeId};
-use crate::base::limits::NODES_MAX;
-use crate::net::{LookUp, Resolver};
-use crate::protocol::client::ClientHelloAccept;
 
 /// Most connections: one for each server of the list, and one for each other member.
 const LINKS_MAX: usize = 2 * NODES_MAX;

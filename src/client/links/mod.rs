@@ -37,21 +37,22 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{ClusterId, GroupId, NodeId};
+use tercet_core::base::limits::FRAME_BYTES_MAX;
+use tercet_core::base::net::Token;
+use tercet_core::base::prng::Prng;
+use tercet_core::net::{InBuffer, LookUp, Resolver};
+use tercet_core::protocol::client::{ClientHelloAccept, ClientMessage, Purpose, ServerMessage};
+
 use self::balancer::Search;
 use self::link::{Link, Silence, Stage, Watch};
 use super::cluster::{Cluster, Server};
 use super::error::Error;
 use super::system::{Poll, Stopwatch, Wakeup, ns};
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{ClusterId, GroupId, NodeId};
-use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::net::Token;
-use crate::base::prng::Prng;
 use crate::cluster::addresses::{KnownAddresses, Starts};
 use crate::cluster::check::{CHECK_INTERVAL, Check};
 use crate::links::leadership::Leadership;
-use crate::net::{InBuffer, LookUp, Resolver};
-use crate::protocol::client::{ClientHelloAccept, ClientMessage, Purpose, ServerMessage};
 
 pub(super) use self::direct::DIRECT_READS_NS;
 pub(super) use self::link::Credit;

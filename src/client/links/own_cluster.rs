@@ -12,11 +12,12 @@
 //! A *start* identifies one run of a node, and has a count that grows with restarts. The checks record the starts for all clients of the
 //! `Cluster`, log warnings, and can send a ping. The caller closes the connection.
 
+use tercet_core::base::ids::{ClusterId, NodeId};
+use tercet_core::protocol::client::{ClientHelloAccept, ClientMessage, MemberAddress, MemberStart};
+
 use super::{LinkRef, Links};
-use crate::base::ids::{ClusterId, NodeId};
 use crate::cluster::addresses::{ListedStarts, Starts};
 use crate::error::warn::warn;
-use crate::protocol::client::{ClientHelloAccept, ClientMessage, MemberAddress, MemberStart};
 
 /// After the reboot of a machine, one of the two connections is dead. That shows within this many attempts.
 const FAILURES_BEFORE_WARNING: u32 = 3;
@@ -160,8 +161,9 @@ impl Links {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{Incarnation, StartId};
+
     use super::{ListedStarts, MemberStart, NodeId, Starts, find_rival, find_twin};
-    use crate::base::ids::{Incarnation, StartId};
 
     /// Each start has a count and a nonce, from node 1 on.
     fn answer(port: u16, starts: &[[u64; 2]]) -> ListedStarts {

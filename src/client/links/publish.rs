@@ -4,9 +4,10 @@
 
 use std::io::IoSlice;
 
+use tercet_core::protocol::client::{Publish, PublishKind};
+use tercet_core::protocol::frame::Checksum;
+
 use super::{GROUP, LinkRef, Links};
-use crate::protocol::client::{Publish, PublishKind};
-use crate::protocol::frame::Checksum;
 
 /// Most frames in one call of [`Links::publish`].
 pub(crate) const PUBLISHES_MAX: usize = 32;

@@ -6,15 +6,18 @@
 //! Handshakes and reports of the leader are handled here, so they change [`Links`] itself. An error or a goodbye closes the connection. A
 //! link's *generation* counts its closed connections. `kept` means that the handler has left a message in the inbox for later.
 
+use tercet_core::base::limits::FRAME_BYTES_MAX;
+use tercet_core::base::tls::TlsError;
+use tercet_core::net::InBuffer;
+use tercet_core::protocol::client::ServerMessage;
+use tercet_core::protocol::frame::{
+    Checksum, FrameHeader, HELLO_FRAME_BYTES_MAX, ProtocolError, split_frame_with,
+};
+
 use super::link::{Link, Stage};
 use super::{Flow, GROUP, Handler, LinkRef, Links};
-use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::tls::TlsError;
 use crate::cluster::addresses::Starts;
 use crate::error::Error;
-use crate::net::InBuffer;
-use crate::protocol::client::ServerMessage;
-use crate::protocol::frame::{Checksum, FrameHeader, HELLO_FRAME_BYTES_MAX, ProtocolError, split_frame_with};
 
 /// Bytes that are read from one connection before the others get a turn.
 const READ_BUDGET: usize = 1 << 20;

@@ -4,11 +4,12 @@ use std::assert_matches;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
+use tercet_core::base::ids::{ClusterId, NodeId, Term};
+use tercet_core::base::net::{Readiness, Token};
+use tercet_core::protocol::client::{Leader, Purpose, ServerMessage};
+
 use super::link::{Stage, Watch};
 use super::{Flow, Handler, LinkRef, Links, PAUSE_FIRST_NS, PAUSE_MAX_NS};
-use crate::base::ids::{ClusterId, NodeId, Term};
-use crate::base::net::{Readiness, Token};
-use crate::protocol::client::{Leader, Purpose, ServerMessage};
 use crate::system::Wakeup;
 use crate::{Cluster, Error};
 

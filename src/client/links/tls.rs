@@ -7,8 +7,9 @@
 
 use std::io;
 
+use tercet_core::base::tls::TlsError;
+
 use super::Links;
-use crate::base::tls::TlsError;
 use crate::error::Error;
 
 impl Links {

@@ -3,14 +3,15 @@
 //! Their caller must know whether the request is stored, is not stored, or may be either. An ordinary publisher keeps its events after an
 //! error, and sends them later. So here each error ends the publisher, and becomes `UnknownResult` if a node may have the request.
 
+use tercet_core::base::ids::{Offset, Sequence};
+use tercet_core::protocol::client::Condition;
+
 use super::Publisher;
 use super::core::Mode;
 use super::engine::Engine;
 use super::event::{Committed, Event};
-use crate::base::ids::{Offset, Sequence};
 use crate::due_time::Timing;
 use crate::error::Error;
-use crate::protocol::client::Condition;
 use crate::table::transaction::with_sum;
 
 impl Publisher {
@@ -55,7 +56,7 @@ impl Publisher {
     pub fn publish_with_row(
         &self,
         event: Event<'_>,
-        row: crate::entry::RowChange<'_>,
+        row: tercet_core::entry::RowChange<'_>,
         version: Offset,
     ) -> Result<bool, Error> {
         let condition = Condition { table: row.table.into(), key: row.key.into(), version };

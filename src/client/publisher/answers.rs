@@ -8,14 +8,15 @@
 //! The cluster can forget a producer. Opening it again restarts its sequences, which would store written events twice. So that is allowed
 //! only while no event can be in the log (`may_reopen`). The reactions also update the publisher's first sequences and its timeout.
 
-use super::core::{Core, Identity};
-use super::event::Refusal;
-use crate::base::ids::Sequence;
-use crate::error::Error;
-use crate::links::{LinkRef, Links, SentRequest};
-use crate::protocol::client::{
+use tercet_core::base::ids::Sequence;
+use tercet_core::protocol::client::{
     ProducerOpened, PublishAck, PublishError, PublishErrorCode, Replies, RequestErrorCode,
 };
+
+use super::core::{Core, Identity};
+use super::event::Refusal;
+use crate::error::Error;
+use crate::links::{LinkRef, Links, SentRequest};
 use crate::requests::queue::Answer;
 
 impl Core {

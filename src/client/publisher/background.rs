@@ -22,9 +22,10 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
+use tercet_core::base::threads::spawn_without_signals;
+
 use super::engine::Engine;
 use super::worker::{LINGER, LastWork, Left, State, Worker};
-use crate::base::threads::spawn_without_signals;
 use crate::error::Error;
 use crate::error::warn::warn;
 use crate::links::Waker;

@@ -7,11 +7,12 @@ use std::fmt;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
+use tercet_core::base::ids::Sequence;
+
 use super::calls::Calls;
 use super::engine::Engine;
 use super::event::{Ack, Event, Reply};
 use super::{Publisher, SharedPublisher};
-use crate::base::ids::Sequence;
 use crate::due_time::Timing;
 use crate::error::Error;
 use crate::links::Waker;

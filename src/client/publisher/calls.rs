@@ -9,14 +9,15 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::ids::{Epoch, ProducerId, Sequence};
+use tercet_core::base::limits::{ATTRIBUTES_COUNT_MAX, REPLY_BYTES_MAX};
+use tercet_core::entry::{EventParts, REPLY_ATTRIBUTE};
+use tercet_core::protocol::client::{ClientMessage, Publish, ReplyKind};
+
 use super::event::{Ack, Event, Refusal, Reply};
 use super::outbox::Outbox;
-use crate::base::ids::{Epoch, ProducerId, Sequence};
-use crate::base::limits::{ATTRIBUTES_COUNT_MAX, REPLY_BYTES_MAX};
-use crate::entry::{EventParts, REPLY_ATTRIBUTE};
 use crate::error::Error;
 use crate::links::{LinkRef, Links};
-use crate::protocol::client::{ClientMessage, Publish, ReplyKind};
 
 /// The window before the size of the replies is known.
 const WINDOW_FIRST: usize = 4;

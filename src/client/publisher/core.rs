@@ -11,19 +11,22 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use tercet_core::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use tercet_core::entry::{ID_ATTRIBUTE, REPLY_ATTRIBUTE, RowChange, SumMark, check_id, check_key};
+use tercet_core::protocol::client::{
+    ClientMessage, Condition, Conditions, Publish, PublishKind, ServerMessage,
+};
+
 use super::calls::{Calls, push_call_or_copy};
 use super::event::{AckRange, Event, Refusal};
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
 use super::repetition::Repetition;
-use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::cluster::Cluster;
 use crate::cluster::notice::Notice;
 use crate::due_time::{DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
-use crate::entry::{ID_ATTRIBUTE, REPLY_ATTRIBUTE, RowChange, SumMark, check_id, check_key};
 use crate::error::Error;
 use crate::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
-use crate::protocol::client::{ClientMessage, Condition, Conditions, Publish, PublishKind, ServerMessage};
 use crate::requests::queue::{Answer, Requests};
 use crate::system::System;
 

@@ -6,20 +6,21 @@
 
 use std::time::Duration;
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::Sequence;
+use tercet_core::protocol::client::Purpose;
+
 use super::core::Core;
 use super::event::Event;
 use super::outbox::{FRAME_BYTES, Outbox, WINDOW_BYTES, WINDOW_EVENTS, forget_offsets};
 use super::waiters::Waiters;
 use super::worker::{LINGER, LastWork, State, Worker};
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::Sequence;
 use crate::cluster::Cluster;
 use crate::cluster::notice::Notice;
 use crate::due_time::Timing;
 use crate::error::Error;
 use crate::error::warn::warn;
 use crate::links::Links;
-use crate::protocol::client::Purpose;
 use crate::requests::queue::{Queue, SHORT_WAIT, TURN_MAX};
 
 /// Runs of acknowledgements that can wait for [`Publisher::poll`](super::Publisher::poll).

@@ -4,8 +4,9 @@
 
 use std::time::SystemTime;
 
-use crate::base::ids::{Offset, Sequence};
-use crate::entry::EventParts;
+use tercet_core::base::ids::{Offset, Sequence};
+use tercet_core::entry::EventParts;
+
 use crate::error::Error;
 use crate::system::unix_ns;
 

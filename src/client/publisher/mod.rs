@@ -37,13 +37,14 @@ use self::engine::Engine;
 use self::event::AckRange;
 pub use self::event::{Ack, Committed, Event, Reply};
 pub use self::shared::SharedPublisher;
+use tercet_core::base::ids::Sequence;
+
 use super::cluster::Cluster;
 use super::due_time::{Due, Timing};
 use super::error::Error;
 use super::links::Waker;
 use super::producer_name::check_name;
 use super::wait::{Client, sealed::Wait};
-use crate::base::ids::Sequence;
 
 /// Publishes events under the name of one producer.
 ///
@@ -328,7 +329,9 @@ impl Publisher {
 
     /// The id of the producer, and the epoch of this publisher. `None` while it opens the producer again.
     #[doc(hidden)]
-    pub fn identity(&self) -> Result<Option<(crate::base::ids::ProducerId, crate::base::ids::Epoch)>, Error> {
+    pub fn identity(
+        &self,
+    ) -> Result<Option<(tercet_core::base::ids::ProducerId, tercet_core::base::ids::Epoch)>, Error> {
         Ok(self.handle.lock()?.queue.requests.identity.map(|identity| (identity.producer_id, identity.epoch)))
     }
 

@@ -16,12 +16,13 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::ids::{Offset, Sequence};
+use tercet_core::base::limits::EVENT_BYTES_MAX;
+use tercet_core::entry::{EntryError, EventParts, EventView, checked_events, encode_event};
+use tercet_core::protocol::client::{self, AckKind};
+
 use super::event::AckRange;
-use crate::base::ids::{Offset, Sequence};
-use crate::base::limits::EVENT_BYTES_MAX;
-use crate::entry::{EntryError, EventParts, EventView, checked_events, encode_event};
 use crate::links::Credit;
-use crate::protocol::client::{self, AckKind};
 
 /// Default window: the default credit of a node.
 pub(super) const WINDOW_EVENTS: usize = 16_384;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::base::ids::Sequence;
-use crate::base::units::counted;
+use tercet_core::base::ids::Sequence;
+use tercet_core::base::units::counted;
+
 use crate::exit::{self, Unacknowledged};
 use crate::system::ns;
 

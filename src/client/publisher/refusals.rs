@@ -5,15 +5,16 @@
 
 use std::time::Duration;
 
+use tercet_core::base::ids::{Offset, Sequence};
+use tercet_core::entry::ID_ATTRIBUTE;
+use tercet_core::protocol::client::AckKind;
+
 use super::core::Core;
 use super::engine::Engine;
 use super::event::Refusal;
 use super::outbox::{Acked, Outbox, append};
 use super::repetition::Repetition;
-use crate::base::ids::{Offset, Sequence};
-use crate::entry::ID_ATTRIBUTE;
 use crate::error::Error;
-use crate::protocol::client::AckKind;
 use crate::system::ns;
 
 /// A program that polls without waiting has probably ended its repetition if it has sent nothing for this long.

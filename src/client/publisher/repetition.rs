@@ -6,15 +6,16 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use tercet_core::base::ids::{Offset, ProducerId, Sequence};
+use tercet_core::base::limits::FILTERS_MAX;
+use tercet_core::entry::{EventView, ID_ATTRIBUTE, Signature, SumMark};
+use tercet_core::protocol::client::AckKind;
+
 use super::event::AckRange;
 use super::outbox::{Acked, append};
 use super::stored::{Search, Wanted};
-use crate::base::ids::{Offset, ProducerId, Sequence};
-use crate::base::limits::FILTERS_MAX;
 use crate::cluster::Cluster;
-use crate::entry::{EventView, ID_ATTRIBUTE, Signature, SumMark};
 use crate::error::Error;
-use crate::protocol::client::AckKind;
 
 /// Beyond this many events, neighbours share a block. An error then names a range of sequences instead of one.
 const BLOCKS_MAX: usize = if cfg!(test) { 16 } else { 1 << 18 };

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use tercet_core::base::ids::Sequence;
+
 use super::background::{Guard, Handle};
 use super::engine::Engine;
 use super::event::{Ack, Event};
 use super::waiters::Waiters;
 use super::worker::State;
-use crate::base::ids::Sequence;
 use crate::cluster::check::{CHECK_INTERVAL, Check};
 use crate::due_time::{Due, Timing};
 use crate::error::Error;

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::base::ids::{Offset, ProducerId, Sequence};
-use crate::base::limits::FILTERS_MAX;
+use tercet_core::base::ids::{Offset, ProducerId, Sequence};
+use tercet_core::base::limits::FILTERS_MAX;
+use tercet_core::entry::Content;
+
 use crate::cluster::Cluster;
-use crate::entry::Content;
 use crate::error::Error;
 use crate::subscriber::{StartAt, StoredEvent, Subscriber};
 

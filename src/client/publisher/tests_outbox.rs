@@ -3,13 +3,14 @@
 use std::assert_matches;
 use std::collections::VecDeque;
 
+use tercet_core::base::ids::{Offset, ProducerId, Sequence};
+use tercet_core::base::prng::Prng;
+use tercet_core::entry::{EntryError, EventParts, parse_event};
+use tercet_core::protocol::client::{self, AckKind};
+
 use super::AckRange;
 use super::outbox::Outbox;
-use crate::base::ids::{Offset, ProducerId, Sequence};
-use crate::base::prng::Prng;
-use crate::entry::{EntryError, EventParts, parse_event};
 use crate::links::Credit;
-use crate::protocol::client::{self, AckKind};
 
 const CREDIT: Credit = Credit { events: 40, bytes: 20_000, event_bytes_max: usize::MAX };
 

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Thread, ThreadId};
 
+use tercet_core::base::ids::Sequence;
+
 use super::core::Core;
 use super::event::AckRange;
-use crate::base::ids::Sequence;
 use crate::requests::queue::Queue;
 
 /// The threads that wait for acknowledgements. `None`: the publisher isn't shared, and its owner takes the acknowledgements.

@@ -13,6 +13,8 @@ mod start;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use self::reset::{Reset, ResetTo};
+use tercet_core::entry::{KEY_ATTRIBUTE, Passing};
+
 use self::start::explain_losses;
 use super::admin::archive::Reader;
 use super::cluster::Cluster;
@@ -21,7 +23,6 @@ use super::error::Error;
 use super::error::warn::log_warnings;
 use super::subscriber::filter::Filter;
 use super::subscriber::{StartAt, Subscriber};
-use crate::entry::{KEY_ATTRIBUTE, Passing};
 
 /// Where a read starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,18 +7,19 @@
 
 use std::time::UNIX_EPOCH;
 
+use tercet_core::base::ids::Offset;
+use tercet_core::base::shell::reset_command;
+use tercet_core::entry::{PARTITIONS, Passing, Span, Stored, consumer_of};
+use tercet_core::protocol::archive::StoredAnswer;
+use tercet_core::protocol::client::Opening;
+
 use super::ReadFrom;
 use super::start::explain_losses;
 use crate::admin::archive::Reader;
-use crate::base::ids::Offset;
-use crate::base::shell::reset_command;
 use crate::cluster::Cluster;
-use crate::entry::{PARTITIONS, Passing, Span, Stored, consumer_of};
 use crate::error::Error;
 use crate::error::warn::log_warnings;
 use crate::producer_name::check_consumer_name;
-use crate::protocol::archive::StoredAnswer;
-use crate::protocol::client::Opening;
 use crate::requests::single::Requester;
 use crate::subscriber::StartAt;
 use crate::subscriber::filter::Filter;

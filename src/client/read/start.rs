@@ -2,8 +2,8 @@
 //!
 //! *Lost* spans are parts of the archive that no node had, and that an operator has *given up*.
 
-use crate::base::units::counted;
-use crate::entry::Span;
+use tercet_core::base::units::counted;
+use tercet_core::entry::Span;
 
 pub(super) fn explain_losses(lost: &[Span]) -> Option<String> {
     let (first, others) = lost.split_first()?;
@@ -21,10 +21,11 @@ pub(super) fn explain_losses(lost: &[Span]) -> Option<String> {
 mod since {
     use std::time::SystemTime;
 
+    use tercet_core::base::ids::Offset;
+    use tercet_core::entry::Stored;
+
     use crate::admin::archive::Reader;
-    use crate::base::ids::Offset;
     use crate::cluster::Cluster;
-    use crate::entry::Stored;
     use crate::error::Error;
     use crate::requests::single::Requester;
     use crate::subscriber::filter::Filter;

@@ -8,8 +8,9 @@
 
 use std::time::Duration;
 
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{NodeId, Term};
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{NodeId, Term};
+
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::links::{LinkRef, Links};

@@ -11,11 +11,12 @@
 
 use std::time::Duration;
 
-use crate::base::clock::NS_PER_MS;
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::protocol::client::{ClientHelloAccept, Leader, ServerMessage};
+
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::links::{Flow, Handler, LinkRef, Links};
-use crate::protocol::client::{ClientHelloAccept, Leader, ServerMessage};
 use crate::requests::leader_link::LeaderLink;
 use crate::system::ns;
 

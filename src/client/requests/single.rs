@@ -8,18 +8,19 @@
 
 use std::time::Duration;
 
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::{ClusterId, NodeId};
-use crate::base::text::shown;
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::{ClusterId, NodeId};
+use tercet_core::base::text::shown;
+use tercet_core::protocol::archive::ArchiveQuestion;
+use tercet_core::protocol::client::{
+    ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer, Purpose,
+    RequestErrorCode, ServerMessage, TransferOutcome,
+};
+
 use crate::cluster::Cluster;
 use crate::cluster::notice::Notice;
 use crate::error::Error;
 use crate::links::{Flow, Handler, LinkRef, Links, SentRequest};
-use crate::protocol::archive::ArchiveQuestion;
-use crate::protocol::client::{
-    ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer, Purpose,
-    RequestErrorCode, ServerMessage, TransferOutcome,
-};
 use crate::requests::question::Question;
 
 const INBOX_BYTES: usize = 32 << 10;

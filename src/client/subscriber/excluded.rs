@@ -3,9 +3,10 @@
 //! Otherwise a consumer whose filter matches its outputs would process them for ever. A program may expect some of these events, so
 //! the reader warns of those.
 
+use tercet_core::base::ids::{LogIndex, Offset, ProducerId};
+use tercet_core::entry::{EventView, Replay, Retry, consumer_of, next_checked, partition_of};
+
 use super::filter::Filter;
-use crate::base::ids::{LogIndex, Offset, ProducerId};
-use crate::entry::{EventView, Replay, Retry, consumer_of, next_checked, partition_of};
 use crate::error::warn::warn;
 
 /// The place of an event in the log, and the producers of its entry.

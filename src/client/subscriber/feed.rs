@@ -14,18 +14,19 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::excluded::{Excluded, Origin, is_withheld};
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{
     AttributeFilter, AttributesView, EntryKind, EntryView, EventView, Passing, RETRY_SUFFIX, Stored,
     next_checked, raw_events,
 };
-use crate::error::Error;
-use crate::links::{Flow, Handler, LinkRef, Links};
-use crate::protocol::client::{
+use tercet_core::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
     SubscribeMode, SubscriptionError, SubscriptionErrorCode,
 };
+
+use super::excluded::{Excluded, Origin, is_withheld};
+use crate::error::Error;
+use crate::links::{Flow, Handler, LinkRef, Links};
 use crate::subscriber::filter::Filter;
 
 /// Entry bytes that the node can send before the caller takes them.

@@ -4,11 +4,12 @@
 //! Nodes can send whole entries with events of other topics, so the client must filter too. `*` selects no internal topic, such as a table
 //! of timers.
 
-use crate::base::limits::FILTERS_MAX;
-use crate::base::text::shown;
-use crate::entry::{
+use tercet_core::base::limits::FILTERS_MAX;
+use tercet_core::base::text::shown;
+use tercet_core::entry::{
     AttributeFilter, RawEvent, check_wanted, is_internal_topic, matches_prefix, validate_topic,
 };
+
 use crate::error::Error;
 use crate::error::warn::{FILTER_WARNINGS, take_filter_warning, warn};
 

@@ -2,7 +2,7 @@
 //!
 //! So the subscriber warns if its nodes know no leader for long. This file only measures that time; `mod.rs` logs the warning.
 
-use crate::base::clock::NS_PER_S;
+use tercet_core::base::clock::NS_PER_S;
 
 /// Much longer than an election.
 pub(super) const WARN_AFTER_S: u64 = 10;

@@ -23,6 +23,11 @@ use self::excluded::Excluded;
 use self::feed::Feed;
 pub(super) use self::feed::KeptEvent;
 pub use self::feed::StoredEvent;
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::{COUNTER_MAX, Offset, ProducerId};
+use tercet_core::entry::{AttributeFilter, Passing, Replay, Stored};
+use tercet_core::protocol::client::{Purpose, SubscribeFrom};
+
 use self::leaderless::{Leaderless, WARN_AFTER_S};
 use super::cluster::Cluster;
 use super::end::End;
@@ -31,12 +36,8 @@ use super::error::warn::warn;
 use super::links::{LinkRef, Links, Waker};
 use super::system::ns;
 use super::wait::{Client, sealed::Wait};
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::{COUNTER_MAX, Offset, ProducerId};
 use crate::cluster::notice::Notice;
 use crate::consumer::standby::OutputWatch;
-use crate::entry::{AttributeFilter, Passing, Replay, Stored};
-use crate::protocol::client::{Purpose, SubscribeFrom};
 use crate::subscriber::filter::Filter;
 use crate::subscriber::position::Position;
 

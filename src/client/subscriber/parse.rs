@@ -2,10 +2,11 @@
 
 use std::str::FromStr;
 
-use crate::base::ids::{COUNTER_MAX, ClusterId};
-use crate::base::text::shown;
+use tercet_core::base::ids::{COUNTER_MAX, ClusterId};
+use tercet_core::base::text::shown;
+use tercet_core::protocol::parse::ParseError;
+
 use crate::error::Error;
-use crate::protocol::parse::ParseError;
 use crate::subscriber::StartAt;
 use crate::subscriber::position::Position;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::base::ids::ClusterId;
+use tercet_core::base::ids::ClusterId;
 
 /// The place of an event in the log of one cluster. Store it as text, and continue there later:
 ///

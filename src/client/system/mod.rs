@@ -17,9 +17,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub(super) use self::os::Os;
 pub use self::os::boot_ns;
 pub(super) use self::spin::{spin_until, wait_for_any};
-use crate::base::clock::Clock;
-use crate::base::net::{NetStream, Readiness, Token};
-use crate::net::CredentialFiles;
+use tercet_core::base::clock::Clock;
+use tercet_core::base::net::{NetStream, Readiness, Token};
+use tercet_core::net::CredentialFiles;
 
 pub type Stream = Box<dyn NetStream + Send + Sync>;
 

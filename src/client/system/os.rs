@@ -12,13 +12,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use mio::Interest;
 use mio::unix::SourceFd;
+use tercet_core::base::clock::Clock;
+use tercet_core::base::net::{Net, Readiness, Token};
+use tercet_core::base::tls::ANY_NODE;
+use tercet_core::net::{CredentialFiles, Credentials, MioNet, Poller, SharedCredentials};
 
 use super::poll_timeout::{TIMER_BELOW, Timer};
 use super::{Poll, Stream, System, Wakeup, ns, spin_until, unix_ns};
-use crate::base::clock::Clock;
-use crate::base::net::{Net, Readiness, Token};
-use crate::base::tls::ANY_NODE;
-use crate::net::{CredentialFiles, Credentials, MioNet, Poller, SharedCredentials};
 
 const SOCKET_SLOT: u32 = 0;
 const WAKER_SLOT: u32 = 1;

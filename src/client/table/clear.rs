@@ -2,9 +2,10 @@
 //!
 //! The cluster deletes only single keys, so this is not atomic. Opening a producer again *fences* it: the cluster refuses its older writes.
 
+use tercet_core::base::checksum::hash64;
+use tercet_core::entry::RowChange;
+
 use super::{RowPage, Table};
-use crate::base::checksum::hash64;
-use crate::entry::RowChange;
 use crate::error::Error;
 use crate::publisher::Publisher;
 

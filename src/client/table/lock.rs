@@ -10,12 +10,13 @@ use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tercet_core::base::ids::Offset;
+use tercet_core::base::text::shown;
+use tercet_core::base::threads::spawn_without_signals;
+use tercet_core::entry::KEY_ATTRIBUTE;
+
 use super::{Table, check_key};
-use crate::base::ids::Offset;
-use crate::base::text::shown;
-use crate::base::threads::spawn_without_signals;
 use crate::cluster::check::CHECK_INTERVAL;
-use crate::entry::KEY_ATTRIBUTE;
 use crate::error::Error;
 use crate::error::warn::warn;
 use crate::subscriber::StartAt;

@@ -31,16 +31,19 @@ pub use self::timers::{Timer, Timers};
 pub use self::transaction::{Transaction, Transactions};
 pub use self::watch::{Change, Watcher};
 pub use self::write::Write;
+use tercet_core::base::ids::{COUNTER_MAX, Offset};
+use tercet_core::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX};
+use tercet_core::base::text::shown;
+use tercet_core::entry::{
+    CORRECTION_ATTRIBUTE, KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, Trace, validate_topic,
+};
+use tercet_core::protocol::client::{ReadKind, TableRead};
+
 use super::cluster::Cluster;
 use super::due_time::{DueTime, Timing, check_timer_name, later_table};
 use super::error::{Error, ROW_VALUE};
 use super::publisher::{Event, Publisher, SharedPublisher};
-use crate::base::ids::{COUNTER_MAX, Offset};
-use crate::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX};
-use crate::base::text::shown;
-use crate::entry::{CORRECTION_ATTRIBUTE, KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, Trace, validate_topic};
 use crate::error::warn::warn;
-use crate::protocol::client::{ReadKind, TableRead};
 
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -125,7 +128,7 @@ pub fn check_table_name(name: &str) -> Result<(), Error> {
 }
 
 pub(super) fn check_key(key: &[u8]) -> Result<(), Error> {
-    crate::entry::check_key(key).map_err(Error::BadName)
+    tercet_core::entry::check_key(key).map_err(Error::BadName)
 }
 
 /// Passes the event of a change to `send`.
@@ -178,7 +181,7 @@ impl Cluster {
 
     /// All consumers that have a state.
     #[doc(hidden)]
-    pub fn list_state_owners(&self) -> Result<Vec<crate::protocol::client::Owner>, Error> {
+    pub fn list_state_owners(&self) -> Result<Vec<tercet_core::protocol::client::Owner>, Error> {
         Ok(RowReader::new(self)?.list_owners()?.items)
     }
 

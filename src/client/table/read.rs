@@ -7,15 +7,16 @@
 
 use std::time::Duration;
 
-use super::{Row, check_key};
-use crate::base::ids::Offset;
-use crate::cluster::Cluster;
-use crate::due_time::DueTime;
-use crate::error::Error;
-use crate::protocol::client::{
+use tercet_core::base::ids::Offset;
+use tercet_core::protocol::client::{
     ClientMessage, DuePlace, ListPage, Page, QueryOutcome, ReadKind, RequestErrorCode, RowDue, RowRef,
     ServerMessage, TableRead, TableSize,
 };
+
+use super::{Row, check_key};
+use crate::cluster::Cluster;
+use crate::due_time::DueTime;
+use crate::error::Error;
 use crate::requests::single::{Requester, Verdict};
 
 pub(super) struct RowReader {
@@ -102,7 +103,7 @@ impl RowReader {
     }
 
     /// All consumers that have a state.
-    pub fn list_owners(&mut self) -> Result<ListPage<crate::protocol::client::Owner>, Error> {
+    pub fn list_owners(&mut self) -> Result<ListPage<tercet_core::protocol::client::Owner>, Error> {
         self.ask(TableRead::new(ReadKind::Owners, "", &[]), None, |answer, _| ListPage::decode(answer))
     }
 

@@ -10,12 +10,13 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tercet_core::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use tercet_core::base::limits::ROW_OVERHEAD_BYTES;
+use tercet_core::base::text::shown;
+use tercet_core::entry::{KEY_ATTRIBUTE, PARTITIONS, RowChange, checked_events, partitions_in};
+
 use super::read::RowReader;
-use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::base::limits::ROW_OVERHEAD_BYTES;
-use crate::base::text::shown;
 use crate::cluster::Cluster;
-use crate::entry::{KEY_ATTRIBUTE, PARTITIONS, RowChange, checked_events, partitions_in};
 use crate::error::Error;
 use crate::subscriber::StoredEvent;
 

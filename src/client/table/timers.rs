@@ -7,13 +7,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_core::entry::{DueClock, LATER_PREFIX, parse_event};
+use tercet_core::protocol::client::{ReadKind, TableRead};
+
 use super::pool::TablePool;
 use super::{Row, Table};
 use crate::cluster::Cluster;
 use crate::due_time::{DueTime, check_timer_name, later_table};
-use crate::entry::{DueClock, LATER_PREFIX, parse_event};
 use crate::error::Error;
-use crate::protocol::client::{ReadKind, TableRead};
 use crate::subscriber::filter::Filter;
 
 /// A delayed event that waits.
@@ -39,7 +40,7 @@ impl Timer {
     fn of(row: Row) -> Option<Self> {
         let (event, _) = parse_event(&row.delayed).ok()?;
         let topic = event.topic.to_owned();
-        let key = event.attributes.get(crate::entry::KEY_ATTRIBUTE).map(<[u8]>::to_vec);
+        let key = event.attributes.get(tercet_core::entry::KEY_ATTRIBUTE).map(<[u8]>::to_vec);
         Some(Self { topic, key, name: row.key, body: row.value, due: row.expiry?, offset: row.offset })
     }
 }
@@ -109,7 +110,7 @@ impl Timers {
         let mut timers = Vec::new();
         for status in self.0.cluster.tables()? {
             let is_wanted =
-                crate::entry::target_topic(&status.name).is_some_and(|topic| filter.matches(topic));
+                tercet_core::entry::target_topic(&status.name).is_some_and(|topic| filter.matches(topic));
             if is_wanted && timers.len() < count_max {
                 let table = Table::new(Arc::clone(&self.0), status.name);
                 let read = table.first_page(prefix)?;

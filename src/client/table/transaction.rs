@@ -7,19 +7,22 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use super::pool::TablePool;
-use super::write::Write;
-use super::{check_key, check_table_name, version_of};
-use crate::base::ids::{Offset, Sequence};
-use crate::base::limits::{ATTRIBUTES_COUNT_MAX, CONDITIONS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, WRITES_MAX};
-use crate::cluster::Cluster;
-use crate::due_time::{Due, DueTime, Timing};
-use crate::entry::{
+use tercet_core::base::ids::{Offset, Sequence};
+use tercet_core::base::limits::{
+    ATTRIBUTES_COUNT_MAX, CONDITIONS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, WRITES_MAX,
+};
+use tercet_core::entry::{
     ID_ATTRIBUTE, RowChange, SUM_ATTRIBUTE, Signature, WRITES_ATTRIBUTE, checked_events, encode_event,
     sum_input,
 };
+use tercet_core::protocol::client::{Condition, check_guarded};
+
+use super::pool::TablePool;
+use super::write::Write;
+use super::{check_key, check_table_name, version_of};
+use crate::cluster::Cluster;
+use crate::due_time::{Due, DueTime, Timing};
 use crate::error::{Error, TRANSACTION};
-use crate::protocol::client::{Condition, check_guarded};
 use crate::publisher::{Committed, Event};
 
 type OwnedAttributes = Vec<(String, Vec<u8>)>;
@@ -195,7 +198,7 @@ impl Transaction {
 
     /// Gives each write the trace, unless the writes would then be too large.
     #[doc(hidden)]
-    pub fn add_trace(&mut self, trace: &crate::entry::Trace) {
+    pub fn add_trace(&mut self, trace: &tercet_core::entry::Trace) {
         let traced = trace.list_forms().find_map(|form| self.list_attributes_with(&form));
         self.writes
             .iter_mut()
@@ -204,7 +207,7 @@ impl Transaction {
     }
 
     /// The attributes of each write with this trace. `None`: the writes would be too large.
-    fn list_attributes_with(&self, trace: &crate::entry::Trace) -> Option<Vec<OwnedAttributes>> {
+    fn list_attributes_with(&self, trace: &tercet_core::entry::Trace) -> Option<Vec<OwnedAttributes>> {
         // Committing adds a header and some attributes to each write.
         const OVERHEAD_BYTES: usize = 512;
         let mut traced = Vec::new();

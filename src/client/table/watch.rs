@@ -11,14 +11,15 @@ use std::fmt;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
-use super::read::Pages;
-use super::{Row, Table};
-use crate::base::ids::Offset;
-use crate::due_time::DueTime;
-use crate::entry::{
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{
     DEAD_LETTER_ATTRIBUTE, KEY_ATTRIBUTE, LATER_PREFIX, RETRY_ATTRIBUTE, RETRY_SUFFIX, RowChange,
     TIMERS_PRODUCER, check_key, encode_delayed,
 };
+
+use super::read::Pages;
+use super::{Row, Table};
+use crate::due_time::DueTime;
 use crate::error::Error;
 use crate::links::Waker;
 use crate::subscriber::{StartAt, StoredEvent, Subscriber};

@@ -4,9 +4,10 @@ use std::assert_matches;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use tercet_core::protocol::client::{RequestErrorCode, Suspects};
+
 use super::fake::FakeCluster;
 use super::subscriber::fill;
-use crate::protocol::client::{RequestErrorCode, Suspects};
 use crate::{Cluster, Consumer, Error, Event, Reject, StartAt};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,20 +9,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use self::consumers::StoredConsumer;
-use crate::Cluster;
-use crate::base::ids::{
+use tercet_core::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
 };
-use crate::entry::Durability;
-use crate::protocol::client::{
+use tercet_core::entry::Durability;
+use tercet_core::protocol::client::{
     AckKind, AckRun, Assignment, ChangeKind, ChangeOutcome, ClientHelloAccept, ClientHelloReply,
     ClientMessage, CommitAnswer, EMPTY_PAGE, Entries, Leader, LeaderMembers, List, MemberAddress,
     MemberChange, MemberRow, MembersAnswer, NodeRole, ProducerOpened, Publish, PublishAck, PublishError,
     PublishErrorCode, QueryOutcome, RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom,
     SubscriptionError, SubscriptionErrorCode, TransferOutcome, Work,
 };
-use crate::protocol::frame::{HelloFlags, Protocol, split_frame};
+use tercet_core::protocol::frame::{HelloFlags, Protocol, split_frame};
+
+use self::consumers::StoredConsumer;
+use crate::Cluster;
 
 const GROUP: GroupId = GroupId(0);
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
@@ -581,7 +582,7 @@ fn accept(node: u16, state: &mut State, stream: &mut TcpStream) {
         leader_id: leader.map(NodeId),
         term: Term(term),
         durability: Durability::Disk,
-        event_bytes_max: crate::base::limits::EVENT_BYTES_MAX as u32,
+        event_bytes_max: tercet_core::base::limits::EVENT_BYTES_MAX as u32,
         credit_events: state.credit.0,
         credit_bytes: state.credit.1,
         members: texts.iter().map(|(id, at)| MemberAddress { node_id: NodeId(*id), address: at }).collect(),
@@ -664,7 +665,7 @@ fn send_status(node: u16, state: &State, stream: &mut TcpStream, request_id: u64
         uptime_ms: 12,
         version: "test",
         peers: Vec::new(),
-        counters: vec![crate::protocol::client::Counter { name: "batches".into(), value: 3 }],
+        counters: vec![tercet_core::protocol::client::Counter { name: "batches".into(), value: 3 }],
     };
     send(stream, &ServerMessage::Status { status: Box::new(status), texts: Vec::new() });
 }

@@ -3,9 +3,10 @@
 use std::assert_matches;
 use std::time::Duration;
 
+use tercet_core::base::ids::{Incarnation, LogIndex, NodeId};
+use tercet_core::protocol::client::{ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode};
+
 use super::fake::{FakeCluster, dead_address};
-use crate::base::ids::{Incarnation, LogIndex, NodeId};
-use crate::protocol::client::{ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode};
 use crate::{Cluster, Error, MemberStep};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,10 +3,11 @@
 use std::assert_matches;
 use std::time::Duration;
 
+use tercet_core::base::ids::ClusterId;
+
 use super::fake::{CLUSTER, FakeCluster, dead_address, keep_dead};
 use super::publisher::{TIMEOUT, assert_log, publish_range};
 use super::subscriber::fill;
-use crate::base::ids::ClusterId;
 use crate::{Error, Event, StartAt, Subscriber};
 
 /// Moves all nodes, one after the other. Each time, the others are restarted with the new address.

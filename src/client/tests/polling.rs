@@ -6,13 +6,14 @@ use std::os::fd::{AsFd, RawFd};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use tercet_core::base::clock::Clock;
+use tercet_core::base::net::{NetStream, Token};
+use tercet_core::net::CredentialFiles;
+
 use super::fake::FakeCluster;
 use super::subscriber::fill;
 use super::wait_for_end;
-use crate::base::clock::Clock;
-use crate::base::net::{NetStream, Token};
 use crate::links::DIRECT_READS_NS;
-use crate::net::CredentialFiles;
 use crate::system::{Os, Poll, Stream, System, Wakeup};
 use crate::{Cluster, Event, Publisher, Readable, StartAt, arm};
 

@@ -3,10 +3,11 @@
 use std::assert_matches;
 use std::time::{Duration, Instant};
 
+use tercet_core::base::ids::{ClusterId, GroupId};
+use tercet_core::protocol::frame::{FrameWriter, kind};
+
 use super::fake::{CLUSTER, FakeCluster, dead_address, server_that_sends};
 use super::wait_for_end;
-use crate::base::ids::{ClusterId, GroupId};
-use crate::protocol::frame::{FrameWriter, kind};
 use crate::{Ack, Cluster, Error, Event, Publisher, StartAt};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -327,7 +328,7 @@ fn bad_producer_names_are_errors() {
 
 #[test]
 fn pitfall_51_random_bytes_from_server_are_an_error() {
-    let mut prng = crate::base::prng::Prng::new(3);
+    let mut prng = tercet_core::base::prng::Prng::new(3);
     for round in 0..12 {
         let mut bytes = vec![0; 64 + round * 300];
         prng.fill(&mut bytes);

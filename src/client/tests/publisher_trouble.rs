@@ -3,9 +3,10 @@
 use std::assert_matches;
 use std::time::{Duration, Instant};
 
+use tercet_core::protocol::client::PublishErrorCode;
+
 use super::fake::{FakeCluster, dead_address};
 use super::publisher::{TIMEOUT, assert_covers, assert_log, flush, publish_range};
-use crate::protocol::client::PublishErrorCode;
 use crate::{Ack, Cluster, Error, Event, Publisher};
 
 /// How many events were sent again.
@@ -240,7 +241,7 @@ fn random_elections_lose_and_duplicate_nothing() {
 
 fn publish_during_elections(seed: u64) {
     let cluster = FakeCluster::start(3);
-    let mut prng = crate::base::prng::Prng::new(seed);
+    let mut prng = tercet_core::base::prng::Prng::new(seed);
     let mut client = cluster.client();
     client.servers = vec![dead_address().into(), cluster.addresses[1].into()];
     let mut publisher = client.publisher("p").unwrap().with_window(500);

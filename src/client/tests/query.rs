@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use tercet_core::base::address::Address;
+use tercet_core::base::ids::{ClusterId, GroupId};
+use tercet_core::protocol::client::{NodeRole, ServerMessage};
+
 use super::fake::{FakeCluster, dead_address, server_that_sends, silent_address};
 use super::{FOREVER, wait_for_end};
-use crate::base::address::Address;
-use crate::base::ids::{ClusterId, GroupId};
 use crate::cluster::Server;
-use crate::protocol::client::{NodeRole, ServerMessage};
 use crate::{Cluster, Error};
 
 const SHORT: Duration = Duration::from_secs(1);

@@ -3,11 +3,12 @@
 use std::assert_matches;
 use std::time::{Duration, Instant};
 
+use tercet_core::base::ids::{ClusterId, Epoch, GroupId, LogIndex, Offset, ProducerId, Sequence, Term};
+use tercet_core::entry::{BatchAccumulator, BatchLimits, EventParts, ProducerRef, SealContext, encode_event};
+use tercet_core::protocol::client::{ClientHelloReply, ServerMessage};
+use tercet_core::protocol::frame::RefuseCode;
+
 use super::fake::{CLUSTER, FakeCluster, dead_address, server_that_sends};
-use crate::base::ids::{ClusterId, Epoch, GroupId, LogIndex, Offset, ProducerId, Sequence, Term};
-use crate::entry::{BatchAccumulator, BatchLimits, EventParts, ProducerRef, SealContext, encode_event};
-use crate::protocol::client::{ClientHelloReply, ServerMessage};
-use crate::protocol::frame::RefuseCode;
 use crate::{Cluster, Error, Position, StartAt, Subscriber};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

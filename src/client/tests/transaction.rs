@@ -2,9 +2,10 @@
 
 use std::assert_matches;
 
+use tercet_core::base::ids::{Offset, Sequence};
+use tercet_core::protocol::client::{AckKind, AckRun};
+
 use super::fake::{FakeCluster, PRODUCER};
-use crate::base::ids::{Offset, Sequence};
-use crate::protocol::client::{AckKind, AckRun};
 use crate::{Cluster, Committed, Error, Event, Transaction};
 
 /// Commits two events, which get these acknowledgements. `offset` is that of the first, or zero.

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use tercet_core::protocol::client::TransferOutcome;
+
 use super::fake::{FakeCluster, dead_address};
-use crate::protocol::client::TransferOutcome;
 use crate::{Cluster, Error};
 
 const SHORT: Duration = Duration::from_secs(1);

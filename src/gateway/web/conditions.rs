@@ -3,9 +3,10 @@
 //! With these headers, an HTTP client can do a compare-and-set. This file only parses and evaluates them; the caller reads and writes the
 //! row.
 
+use tercet_core::base::text::shown;
+use tercet_core::http::Request;
+
 use super::error::WebError;
-use crate::base::text::shown;
-use crate::http::Request;
 
 pub struct Conditions {
     if_match: Option<Tags>,
@@ -94,7 +95,7 @@ impl Tags {
 }
 
 /// Refuses a condition that the route can't check. Only a row or a timer has a version, and nothing has a date of its last change.
-pub fn refuse_unchecked(request: &crate::http::Request, is_row: bool) -> Result<(), WebError> {
+pub fn refuse_unchecked(request: &tercet_core::http::Request, is_row: bool) -> Result<(), WebError> {
     // Without an entity tag, `If-None-Match` holds. It lets a reader skip an answer, and guards nothing.
     let is_read = matches!(request.method.as_str(), "GET" | "HEAD");
     let unchecked =

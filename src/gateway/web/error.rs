@@ -8,12 +8,12 @@ use std::fmt::Display;
 use std::io::{self, Write};
 
 use serde_json::{Map, Value};
+use tercet_client::{Error, ErrorKind};
+use tercet_core::http::{Exchange, Stream};
+use tercet_ops::forms::json::to_json_line;
+use tercet_ops::forms::place::BadPlace;
 
 use super::JSON;
-use crate::client::{Error, ErrorKind};
-use crate::http::{Exchange, Stream};
-use crate::ops::forms::json::to_json_line;
-use crate::ops::forms::place::BadPlace;
 
 pub const TOO_LARGE: &str = "413 Content Too Large";
 pub const OTHER_EVENT: &str = "422 Unprocessable Content";

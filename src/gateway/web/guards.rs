@@ -12,12 +12,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use data_encoding::BASE64;
+use tercet_core::base::files::read_at_most;
+use tercet_core::base::text::shown;
+use tercet_core::http::{Exchange, Request};
 
 use super::Options;
 use super::error::WebError;
-use crate::base::files::read_at_most;
-use crate::base::text::shown;
-use crate::http::{Exchange, Request};
 
 const TOKEN_FILE_BYTES_MAX: u64 = 1 << 16;
 

@@ -7,12 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-
-use crate::client::Member;
-use crate::ops::health::Row;
-use crate::ops::health::problems::Problem;
-use crate::ops::health::sample::History;
-use crate::ops::health::standbys::role_of;
+use tercet_client::Member;
+use tercet_ops::health::Row;
+use tercet_ops::health::problems::Problem;
+use tercet_ops::health::sample::History;
+use tercet_ops::health::standbys::role_of;
 
 /// An hour, with a sample each second.
 const SAMPLES_MAX: usize = 3_600;

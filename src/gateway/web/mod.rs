@@ -44,18 +44,19 @@ use self::parameters::Parameters;
 use self::publish::publish;
 use self::publishers::Publishers;
 pub use self::read::{READER_DESCRIPTORS, READERS_MAX};
+use tercet_client::{Cluster, Error, parse_cluster_id};
+use tercet_core::base::text::shown;
+use tercet_core::http::{Exchange, HttpServer, Limits, Request, decode_path};
+use tercet_ops::forms::json::to_json_line;
+use tercet_ops::health::archive::ArchiveList;
+use tercet_ops::health::lists;
+use tercet_ops::health::tables::TableList;
+use tercet_ops::retry::retry;
+
 use self::read::{Streams, read};
 use self::services::{ServicePath, Services};
 use self::tables::{Tables, Target};
 use self::topics::Topics;
-use crate::base::text::shown;
-use crate::client::{Cluster, Error, parse_cluster_id};
-use crate::http::{Exchange, HttpServer, Limits, Request, decode_path};
-use crate::ops::forms::json::to_json_line;
-use crate::ops::health::archive::ArchiveList;
-use crate::ops::health::lists;
-use crate::ops::health::tables::TableList;
-use crate::ops::retry::retry;
 
 pub struct Options {
     pub listen: SocketAddr,

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use serde_json::{Value, json};
+use tercet_client::{Cluster, Error};
+use tercet_ops::health::report::{node_to_json, status_json};
+use tercet_ops::health::sample::{History, Sample};
 
 use super::error::WebError;
 use super::history::Record;
-use crate::client::{Cluster, Error};
-use crate::ops::health::report::{node_to_json, status_json};
-use crate::ops::health::sample::{History, Sample};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,12 +4,13 @@
 
 use std::str::FromStr;
 
+use tercet_client::DueTime;
+use tercet_core::base::text::shown;
+use tercet_core::http::Request;
+use tercet_ops::forms::place::parse_due_time;
+use tercet_ops::forms::values::parse_delay;
+
 use super::error::WebError;
-use crate::base::text::shown;
-use crate::client::DueTime;
-use crate::http::Request;
-use crate::ops::forms::place::parse_due_time;
-use crate::ops::forms::values::parse_delay;
 
 /// The parameters of the query that were not read yet.
 pub struct Parameters {

@@ -10,6 +10,16 @@
 use std::time::Instant;
 
 use serde_json::Value;
+use tercet_client::{Due, Error, Event, Publisher, Timing, explain_direct_write};
+use tercet_core::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
+use tercet_core::base::text::shown;
+use tercet_core::base::units::counted;
+use tercet_core::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, Trace, validate_topic};
+use tercet_core::http::{Body, Exchange};
+use tercet_ops::import::engine::{self, Job, Progress, Report, Stop};
+use tercet_ops::import::event::{Fields, KEY_BYTES_MAX, id_prefix};
+use tercet_ops::import::input::{Input, InputEnd, Rules};
+use tercet_ops::import::tally::Tally;
 
 use super::error::{OTHER_EVENT, STOPS, TOO_LARGE, WebError, add_warning};
 use super::parameters::{Parameters, take_time};
@@ -17,16 +27,6 @@ use super::publishers::{NamedPublisher, Publishers};
 use super::source::Source;
 use super::trace::read_trace;
 use super::upload::{Lines, check_encoding, read_body};
-use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
-use crate::base::text::shown;
-use crate::base::units::counted;
-use crate::client::{Due, Error, Event, Publisher, Timing, explain_direct_write};
-use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, Trace, validate_topic};
-use crate::http::{Body, Exchange};
-use crate::ops::import::engine::{self, Job, Progress, Report, Stop};
-use crate::ops::import::event::{Fields, KEY_BYTES_MAX, id_prefix};
-use crate::ops::import::input::{Input, InputEnd, Rules};
-use crate::ops::import::tally::Tally;
 
 /// The longest name of a JSON field. A name can be a path such as `a.b`, and each part costs a recursive call.
 const FIELD_BYTES_MAX: usize = 255;

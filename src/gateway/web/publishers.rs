@@ -15,16 +15,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tercet_client::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher, Timing};
+use tercet_core::base::limits::ABANDONED_AFTER_NS;
+use tercet_core::base::text::shown;
+use tercet_core::entry::ID_ATTRIBUTE;
+use tercet_ops::pool::{Lease, Pool};
 
 use super::error::WebError;
 use super::interrupt::Interrupt;
 use super::source::Source;
 use super::upload::Budgets;
-use crate::base::limits::ABANDONED_AFTER_NS;
-use crate::base::text::shown;
-use crate::client::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher, Timing};
-use crate::entry::ID_ATTRIBUTE;
-use crate::ops::pool::{Lease, Pool};
 
 /// The maximum number of producers that keep their publishers.
 const NAMED_MAX: usize = 64;

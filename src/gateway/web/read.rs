@@ -16,6 +16,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::{Condvar, Mutex};
+use tercet_client::{
+    Cluster, LogEnd, Position, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until, WindowEnd,
+};
+use tercet_core::base::text::shown;
+use tercet_core::entry::explain_foreign_wildcard;
+use tercet_core::http::{Exchange, Stream};
+use tercet_ops::forms::place::{Bookmark, parse_end_time, parse_place};
 
 use super::LINES;
 use super::error::{STOPS, WebError};
@@ -23,13 +30,6 @@ use super::interrupt::Interrupt;
 use super::parameters::Parameters;
 use super::search::{search_backwards, search_forwards};
 use super::selection::{Selection, add_warning, add_warnings};
-use crate::base::text::shown;
-use crate::client::{
-    Cluster, LogEnd, Position, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until, WindowEnd,
-};
-use crate::entry::explain_foreign_wildcard;
-use crate::http::{Exchange, Stream};
-use crate::ops::forms::place::{Bookmark, parse_end_time, parse_place};
 
 /// The maximum number of answers that follow the log, which means that they wait for new events.
 const STREAMS_MAX: usize = 128;

@@ -7,17 +7,18 @@
 
 use std::io::{self, Write};
 
+use tercet_client::{Change, Cluster, ReadFrom, Row, RowPage, StartAt, Subscriber, Until};
+use tercet_core::base::limits::KEY_BYTES_MAX;
+use tercet_core::http::{Exchange, Request};
+use tercet_ops::forms::place::parse_place;
+use tercet_ops::forms::rows::{write_change, write_row};
+
 use super::LINES;
 use super::error::{STOPS, WebError};
 use super::parameters::Parameters;
 use super::read::{EVENT_SOURCE_TIMEOUT, EVENT_STREAM, Output, Permit, Range, Streams};
 use super::selection::Selection;
 use super::tables::Tables;
-use crate::base::limits::KEY_BYTES_MAX;
-use crate::client::{Change, Cluster, ReadFrom, Row, RowPage, StartAt, Subscriber, Until};
-use crate::http::{Exchange, Request};
-use crate::ops::forms::place::parse_place;
-use crate::ops::forms::rows::{write_change, write_row};
 
 /// The id of an `EventSource` that can't continue in the log, and needs all rows.
 const NO_POSITION: &str = "0";

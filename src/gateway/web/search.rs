@@ -8,13 +8,14 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use tercet_client::{Cluster, Error, LogEnd, Position, ReadFrom, StartAt, StoredEvent, Until};
+use tercet_core::entry::Passing;
+use tercet_core::http::Exchange;
+use tercet_ops::forms::place::check_place;
+
 use super::LINES;
 use super::error::WebError;
 use super::selection::{Selection, add_warning, add_warnings};
-use crate::client::{Cluster, Error, LogEnd, Position, ReadFrom, StartAt, StoredEvent, Until};
-use crate::entry::Passing;
-use crate::http::Exchange;
-use crate::ops::forms::place::check_place;
 
 const EARLIEST: ReadFrom = ReadFrom::At(StartAt::Earliest);
 const COUNT_DEFAULT: usize = 100;

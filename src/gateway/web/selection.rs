@@ -7,18 +7,19 @@
 use std::io::{self, Write};
 use std::time::SystemTime;
 
-use super::error::WebError;
-use super::parameters::Parameters;
-use crate::base::text::shown;
-use crate::client::{
+use tercet_client::{
     Change, Cluster, Error, Read, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until,
 };
-use crate::entry::{KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, check_wanted};
-use crate::http::Exchange;
-use crate::ops::forms::place::{check_place, passing_suffix};
-use crate::ops::forms::print::Printer;
-use crate::ops::forms::rows::write_change;
-use crate::ops::forms::values::parse_attribute;
+use tercet_core::base::text::shown;
+use tercet_core::entry::{KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, check_wanted};
+use tercet_core::http::Exchange;
+use tercet_ops::forms::place::{check_place, passing_suffix};
+use tercet_ops::forms::print::Printer;
+use tercet_ops::forms::rows::write_change;
+use tercet_ops::forms::values::parse_attribute;
+
+use super::error::WebError;
+use super::parameters::Parameters;
 
 /// Adds a header `Tercet-Warning`. Characters other than printable ASCII become `?`, so that the text can't break the header.
 pub fn add_warning(exchange: &mut Exchange, warning: &str) {

@@ -6,6 +6,10 @@
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use tercet_client::{Caller, Cluster, Error, Event, Reply, ServiceClient};
+use tercet_core::base::limits::{EVENT_BODY_BYTES_MAX, QUERY_BYTES_MAX};
+use tercet_core::http::Exchange;
+use tercet_ops::forms::call::with_call;
 
 use super::error::WebError;
 use super::parameters::Parameters;
@@ -13,10 +17,6 @@ use super::publish::read_idempotency_key;
 use super::publishers::{Publishers, is_safe_to_repeat};
 use super::trace::read_trace;
 use super::upload::{check_encoding, read_body};
-use crate::base::limits::{EVENT_BODY_BYTES_MAX, QUERY_BYTES_MAX};
-use crate::client::{Caller, Cluster, Error, Event, Reply, ServiceClient};
-use crate::http::Exchange;
-use crate::ops::forms::call::with_call;
 
 /// The maximum number of clients for queries that keep their connections between requests.
 const IDLE_QUERIES_MAX: usize = 16;

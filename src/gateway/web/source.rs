@@ -2,10 +2,11 @@
 //!
 //! The cluster recognizes a repeated request by these two parameters. This file only removes them from [`Parameters`], and builds errors.
 
+use tercet_client::{Error, describe_reused_sequences};
+use tercet_core::base::text::shown;
+
 use super::error::{OTHER_EVENT, WebError};
 use super::parameters::Parameters;
-use crate::base::text::shown;
-use crate::client::{Error, describe_reused_sequences};
 
 /// The producer of a request, and the sequence of its first event.
 pub struct Source {

@@ -8,6 +8,13 @@
 use std::time::Instant;
 
 use serde_json::json;
+use tercet_client::{Cluster, DueTime, Error, Table, check_table_name, explain_direct_write};
+use tercet_core::base::limits::EVENT_BODY_BYTES_MAX;
+use tercet_core::base::text::shown;
+use tercet_core::entry::check_key;
+use tercet_core::http::{Exchange, Request, decode_path, decode_path_bytes};
+use tercet_ops::forms::json::to_json_line;
+use tercet_ops::forms::rows::to_ms;
 
 use super::conditions::Conditions;
 use super::error::{WebError, add_warning};
@@ -16,13 +23,6 @@ use super::read::{Permit, Semaphore};
 use super::trace::read_trace;
 use super::upload::{Budgets, read_body};
 use super::{JSON, TIMEOUT};
-use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::base::text::shown;
-use crate::client::{Cluster, DueTime, Error, Table, check_table_name, explain_direct_write};
-use crate::entry::check_key;
-use crate::http::{Exchange, Request, decode_path, decode_path_bytes};
-use crate::ops::forms::json::to_json_line;
-use crate::ops::forms::rows::to_ms;
 
 /// The maximum number of puts that wait for the cluster. Other requests have a separate limit of this size. Each needs its own connections.
 const REQUESTS_MAX: usize = 16;
@@ -130,7 +130,7 @@ impl Tables {
 
     /// A warning if the client's tags can be from an earlier cluster, where their offsets had other rows.
     pub fn doubt(&self, conditions: &Conditions) -> Option<&'static str> {
-        (!conditions.is_empty() && self.cluster.is_replaced()).then_some(crate::client::REPLACED)
+        (!conditions.is_empty() && self.cluster.is_replaced()).then_some(tercet_client::REPLACED)
     }
 
     pub fn get(&self, exchange: &mut Exchange, name: &str, key: &[u8]) -> Result<(), WebError> {

@@ -4,14 +4,14 @@
 //! `take_turn`. Only [`cancel`] changes the cluster.
 
 use serde_json::{Value, json};
+use tercet_core::base::text::shown;
+use tercet_core::http::Request;
+use tercet_ops::forms::rows::timers_json;
 
 use super::conditions::Conditions;
 use super::error::{WebError, add_warning};
 use super::parameters::Parameters;
 use super::tables::Tables;
-use crate::base::text::shown;
-use crate::http::Request;
-use crate::ops::forms::rows::timers_json;
 
 /// The default number of timers in an answer. An answer with more counts as large.
 const COUNT_DEFAULT: usize = 1000;

@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use serde_json::Value;
+use tercet_client::{Cluster, Error, TopicStatus};
+use tercet_ops::health::lists::topics_json;
 
 use super::error::WebError;
 use super::overview::SHARED_FOR;
 use super::parameters::Parameters;
-use crate::client::{Cluster, Error, TopicStatus};
-use crate::ops::health::lists::topics_json;
 
 const COUNT_DEFAULT: usize = 1_000;
 const COUNT_MAX: usize = 100_000;

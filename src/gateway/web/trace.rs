@@ -2,8 +2,8 @@
 //!
 //! W3C Trace Context says that a receiver ignores a header that is not valid. So a broken tracer never fails a request.
 
-use crate::entry::Trace;
-use crate::http::Request;
+use tercet_core::entry::Trace;
+use tercet_core::http::Request;
 
 /// The length of a `traceparent` in version 00. Later versions can add fields.
 const PARENT_BYTES: usize = 55;

@@ -3,6 +3,9 @@
 //! A transaction uses the connections of the tables, so it counts against the limits of [`Tables`].
 
 use serde_json::Value;
+use tercet_core::http::Exchange;
+use tercet_ops::forms::transaction::{self, JSON_BYTES_MAX, Stored, has_puts, parse, to_json};
+use tercet_ops::import::event::id_prefix;
 
 use super::error::{WebError, add_warning};
 use super::parameters::Parameters;
@@ -11,9 +14,6 @@ use super::publishers::Publishers;
 use super::tables::Tables;
 use super::trace::read_trace;
 use super::upload::read_body;
-use crate::http::Exchange;
-use crate::ops::forms::transaction::{self, JSON_BYTES_MAX, Stored, has_puts, parse, to_json};
-use crate::ops::import::event::id_prefix;
 
 pub fn commit(
     exchange: &mut Exchange,

@@ -10,12 +10,12 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use tempfile::{SpooledData, SpooledTempFile};
+use tercet_core::base::text::BYTE_ORDER_MARK;
+use tercet_core::http::{Body, Exchange};
+use tercet_ops::import::input::Rules;
 
 use super::error::{TOO_LARGE, WebError};
-use crate::base::text::BYTE_ORDER_MARK;
 use crate::budget::{Budget, Share};
-use crate::http::{Body, Exchange};
-use crate::ops::import::input::Rules;
 
 /// The size of each budget. Copies and buffers need about twice as much again.
 const BUDGET_BYTES: usize = 24 << 20;

@@ -4,16 +4,17 @@
 //! Despite its name, it reads every kind of message, so on a follower also the leader's entries. It changes only its own stream. If
 //! the batcher's ring is full, it holds one message and stops reading, so that TCP slows the peer down.
 
+use tercet_core::base::ids::GroupId;
+use tercet_core::base::limits::FRAME_BYTES_MAX;
+use tercet_core::base::net::{Net, Readiness};
+use tercet_core::metrics::Counters;
+use tercet_core::protocol::frame::RefuseCode;
+
 use super::Agent;
 use super::connections::connection::{InboxSize, PeerStream};
 use super::counters::AckReceiverCounters;
 use super::rings::ReceiverRings;
 use super::rings::commands::{LinkClosed, PeerMessage, PeerMessageBody};
-use crate::base::ids::GroupId;
-use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::net::{Net, Readiness};
-use crate::metrics::Counters;
-use crate::protocol::frame::RefuseCode;
 use crate::protocol::peer::{PeerFrame, PeerHelloReply, decode_peer_frame};
 
 /// The bytes that one turn reads. With `FRAMES_LIMIT`, this keeps a fast peer from delaying the thread's other agents.

@@ -13,12 +13,13 @@
 
 use std::path::Path;
 
-use super::batcher::{BatcherStart, LogPosition, Own, RecentChains, WriteTimes, memberships_of};
-use crate::base::ids::{EntryId, LogIndex, StartId, TERMS_SKIPPED, Term};
-use crate::entry::{
+use tercet_core::base::ids::{EntryId, LogIndex, StartId, TERMS_SKIPPED, Term};
+use tercet_core::entry::{
     Configuration, Durability, Entry, EntryKind, EntryView, LogStart, SealContext, WholeConfiguration,
     encode_configuration,
 };
+
+use super::batcher::{BatcherStart, LogPosition, Own, RecentChains, WriteTimes, memberships_of};
 use crate::log::hard_state::boot_id_hash;
 use crate::log::{
     Checkpoint, Disk, DiskProgress, Identity, LogError, LogOptions, LogStore, REPLACE_NODE, Recovered,

@@ -6,8 +6,8 @@
 // A counter that nothing writes would always show zero. The structs are defined in this crate so that the compiler finds it.
 #![deny(dead_code)]
 
-use crate::base::counter_table::counter_table;
-use crate::metrics::{Counter, Counters};
+use tercet_core::base::counter_table::counter_table;
+use tercet_core::metrics::{Counter, Counters};
 
 macro_rules! define_counters {
     (NodeMetrics: $($group:ident { $($field:ident $(: $type:ty)? = $name:literal,)* })*) => {$(

@@ -30,7 +30,7 @@ pub mod repair;
 pub mod rings;
 pub mod service;
 
-use crate::base::net::Readiness;
+use tercet_core::base::net::Readiness;
 
 /// A duty cycle that a runner invokes.
 pub trait Agent {

@@ -11,14 +11,15 @@
 
 use std::time::Duration;
 
+use tercet_core::base::ids::GroupId;
+use tercet_core::base::net::{Net, NetStream, Readiness};
+use tercet_core::metrics::Counters;
+
 use super::Agent;
 use super::connections::connection::{Connection, InboxSize, PeerStream};
 use super::counters::PeerSenderCounters;
 use super::rings::SenderRings;
 use super::rings::commands::{LinkClosed, LinkState, SenderCommand};
-use crate::base::ids::GroupId;
-use crate::base::net::{Net, NetStream, Readiness};
-use crate::metrics::Counters;
 use crate::protocol::peer::{
     AppendHeader, encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
@@ -180,7 +181,7 @@ fn queue<S: NetStream>(connection: &mut Connection<S>, group: GroupId, command: 
             });
         }
         SenderCommand::Repair { message, entries } => {
-            let bytes = entries.iter().map(crate::entry::Entry::len_bytes).sum();
+            let bytes = entries.iter().map(tercet_core::entry::Entry::len_bytes).sum();
             let count = entries.len();
             connection.outbox.push_with(|out| encode_repair_header(group, &message, count, bytes, out));
             for entry in entries {
@@ -188,7 +189,7 @@ fn queue<S: NetStream>(connection: &mut Connection<S>, group: GroupId, command: 
             }
         }
         SenderCommand::Append { term, prev, prev_chain, commit, wants_reply, entries } => {
-            let bytes = entries.iter().map(crate::entry::Entry::len_bytes).sum();
+            let bytes = entries.iter().map(tercet_core::entry::Entry::len_bytes).sum();
             let count = entries.len();
             connection.outbox.push_with(|out| {
                 let header = AppendHeader { term, prev, prev_chain, commit, wants_reply };

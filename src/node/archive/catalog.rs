@@ -15,11 +15,12 @@
 
 use std::cmp::Reverse;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{ArchiveRules, LogHistory, NEVER, Span};
+
 use super::ArchiveLimits;
 use super::file::{FileHeader, FileName};
 use super::keep_filter::{forgotten_index, list_removals};
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{ArchiveRules, LogHistory, NEVER, Span};
 
 /// A merged file spans at most the shortest age of the rules divided by this number, so that its events can be deleted together.
 pub(super) const MERGED_AGE_PARTS: u64 = 8;
@@ -312,11 +313,12 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::entry::{KeepRule, Keeping, LogHistory};
+
     use super::{
         ArchiveLimits, ArchiveRules, Catalog, File, FileHeader, FileName, LogCheck, LogIndex, NEVER, Offset,
         Span,
     };
-    use crate::entry::{KeepRule, Keeping, LogHistory};
 
     const fn span(first: u64, next: u64) -> Span {
         Span::new(Offset(first), Offset(next))

@@ -10,10 +10,10 @@
 //! The rules that these functions get have a *history*: the indexes of the last changes that removed events. A rule's `raised` is the index
 //! at which its first offset last moved forward. The age `REMNANT_NS` marks a remnant, so each other rule has a greater one.
 
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::text::shown;
-use crate::base::units::days_text;
-use crate::entry::{
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::text::shown;
+use tercet_core::base::units::days_text;
+use tercet_core::entry::{
     ArchiveRules, DEAD_LETTERS_PATTERN, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping, REMNANT_NS, Span,
     is_keep_pattern,
 };
@@ -229,12 +229,12 @@ pub fn age(next: &mut ArchiveRules, aged: &[Offset], place: Place) {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{prop, proptest};
+    use tercet_core::entry::{History, NEVER};
 
     use super::{
         ArchiveRules, FOREVER_NS, KEEP_RULES_MAX, Keep, LogIndex, Offset, Place, age, count_own_rules,
         cover_log, keep, keep_forever,
     };
-    use crate::entry::{History, NEVER};
 
     const fn place(index: u64) -> Place {
         Place { index: LogIndex(index), log_start: Offset(10 * index), next_offset: Offset(10 * index + 5) }

@@ -13,13 +13,14 @@
 //!
 //! This module updates the catalog, and renames files. It only flags a file with removed events as outdated; `work.rs` replaces that file.
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::{DELETIONS_MAX, ERASURES_MAX, Span};
+
 use super::catalog::File;
 use super::file::FileName;
 use super::keep_filter::Removal;
 use super::step::{FILES_MAX, Step, Stop, Syncing};
 use super::{Archive, ArchiveError};
-use crate::base::ids::LogIndex;
-use crate::entry::{DELETIONS_MAX, ERASURES_MAX, Span};
 use crate::log::Disk;
 
 /// How many erasures the rules remember. All members have the same values.

@@ -58,8 +58,9 @@ fn encode_literal_count(count: usize, out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::prng::Prng;
+
     use super::{Compressor, SAMPLE_BYTES, SKIPPED_BLOCKS};
-    use crate::base::prng::Prng;
 
     fn encode(compressor: &mut Compressor, runs: &[u8]) -> usize {
         let stored = compressor.encode(runs).map(|part| part.to_vec()).concat();

@@ -11,14 +11,15 @@ use std::fmt;
 use std::io::IoSlice;
 use std::path::Path;
 
+use tercet_core::base::bytes::{ByteReader, ByteWriter};
+use tercet_core::base::checksum::crc32;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::layout::{Layout, layout};
+use tercet_core::base::limits::ENTRY_BYTES_MAX;
+use tercet_core::entry::{ArchivedTopics, KEY_ATTRIBUTE, Span, TopicRow};
+
 use super::compress::Compressor;
 use super::runs::{Archived, RunWriter, visit_runs};
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::checksum::crc32;
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::layout::{Layout, layout};
-use crate::base::limits::ENTRY_BYTES_MAX;
-use crate::entry::{ArchivedTopics, KEY_ATTRIBUTE, Span, TopicRow};
 use crate::log::{Disk, DiskError, DiskFile, FilterDraft, KeyPart};
 
 /// The name of the file that is being written.
@@ -185,7 +186,7 @@ impl FileName {
             last_jump_end: Offset(parse_number(last_jump_end)?),
         };
         let is_possible = !header.span().is_empty()
-            && header.next_offset <= crate::entry::NEVER
+            && header.next_offset <= tercet_core::entry::NEVER
             && header.file_bytes >= header.stored_bytes() as u64 + u64::from(header.directory_bytes);
         (is_possible && name.to_string() == text).then_some(name)
     }

@@ -10,12 +10,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::base::checksum::crc32;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{
+use tercet_core::base::checksum::crc32;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{
     ArchiveRules, DEAD_LETTER_SUFFIX, Erasure, EventView, KeepRule, NEVER, Span, TopicRow, target_topic,
 };
-use crate::protocol::erased::{Selection, any_selection};
+use tercet_core::protocol::erased::{Selection, any_selection};
 
 /// The filter remembers this many topics.
 const TOPICS_MAX: usize = 4096;

@@ -1,10 +1,11 @@
 //! What the reader needs for the key filters of the archive's files. A new file gets its filter while it is written. For any other file, the
 //! keys are read again. Nothing here changes a file.
 
+use tercet_core::base::checksum::hash64;
+use tercet_core::entry::{KEY_ATTRIBUTE, Span};
+
 use super::file::FileHeader;
 use super::{Archive, ArchiveError};
-use crate::base::checksum::hash64;
-use crate::entry::{KEY_ATTRIBUTE, Span};
 use crate::log::{Disk, FilterDraft, FilterName};
 
 impl FileHeader {

@@ -16,12 +16,13 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{NEVER, Span};
+
 use super::catalog::{File, MERGED_AGE_PARTS};
 use super::file::{FileHeader, visit_block};
 use super::{Archive, ArchiveError};
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::Offset;
-use crate::entry::{NEVER, Span};
 use crate::log::Disk;
 
 /// Within a file, the two times can differ by this much without any downtime.

@@ -48,15 +48,17 @@ use self::read::Opened;
 pub use self::read::{ArchiveError, FoundTime};
 pub use self::runs::{Archived, RunWriter, visit_entry, visit_runs};
 pub use self::step::{LogSource, Step};
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{ArchiveRules, LogHistory, NEVER, Span};
+
 use self::work::Work;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{ArchiveRules, LogHistory, NEVER, Span};
 pub use crate::log::layout::ARCHIVE_NAME;
+use tercet_core::protocol::archive::{ArchiveReport, GAPS_MAX};
+
 use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, ReplacedLog};
-use crate::protocol::archive::{ArchiveReport, GAPS_MAX};
 
 /// For the tables of `docs/internals/PROTOCOL.md`.
-pub const LAYOUTS: &[crate::base::layout::Layout] = &[FileHeader::LAYOUT, Block::LAYOUT];
+pub const LAYOUTS: &[tercet_core::base::layout::Layout] = &[FileHeader::LAYOUT, Block::LAYOUT];
 
 #[derive(Clone, Copy, Debug)]
 pub struct ArchiveLimits {
@@ -85,7 +87,7 @@ impl Default for ArchiveLimits {
             merged_bytes: 64 << 20,
             copied_bytes: u64::MAX,
             step_bytes: 1 << 20,
-            scrub_pause_ns: 24 * 3600 * crate::base::clock::NS_PER_S,
+            scrub_pause_ns: 24 * 3600 * tercet_core::base::clock::NS_PER_S,
             erasures: ErasureLimits::default(),
         }
     }
@@ -259,7 +261,7 @@ impl<D: Disk> Archive<D> {
             let FileHeader { proof_index, proof_chain, .. } = file.header;
             let chain = match log.read_from_index(proof_index, proof_index, 1) {
                 Err(ReadError::Trimmed { .. }) => None,
-                entries => entries?.first().map(crate::entry::Entry::chain),
+                entries => entries?.first().map(tercet_core::entry::Entry::chain),
             };
             let is_decided = is_final || proof_index <= committed;
             if chain == Some(proof_chain) {

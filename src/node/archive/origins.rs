@@ -9,11 +9,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::document::Document;
+use tercet_core::base::ids::Incarnation;
+use tercet_core::entry::LogHistory;
+
 use super::file::FileName;
 use super::{ARCHIVE_NAME, list_if_present};
-use crate::base::document::Document;
-use crate::base::ids::Incarnation;
-use crate::entry::LogHistory;
 use crate::log::layout::MARKS_NAME;
 use crate::log::{Disk, DiskError};
 

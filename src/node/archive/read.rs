@@ -10,16 +10,17 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tercet_core::base::clock::CLOCK_ERROR_NS_MAX;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{ArchivedTopics, NEVER, Span, TopicFilter};
+use tercet_core::protocol::archive::{Piece, PieceRequest};
+
 use super::Archive;
 use super::catalog::Part;
 use super::file::{Directory, FileError, FileHeader, check_header, visit_block};
 use super::keep_filter::Removal;
 use super::runs::{Archived, RunWriter};
-use crate::base::clock::CLOCK_ERROR_NS_MAX;
-use crate::base::ids::Offset;
-use crate::entry::{ArchivedTopics, NEVER, Span, TopicFilter};
 use crate::log::{Disk, DiskError};
-use crate::protocol::archive::{Piece, PieceRequest};
 
 /// The number of files whose directories stay in memory.
 const OPENED_MAX: usize = 16;

@@ -2,10 +2,10 @@
 //!
 //! A *run* has up to 64 consecutive events of one entry and one producer, which share a header. The message `events` has the same format.
 
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::limits::BATCH_EVENTS_MAX;
-use crate::entry::{EntryError, EntryView, EventView, TopicRow, checked_events};
-use crate::protocol::client::EventRun;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::limits::BATCH_EVENTS_MAX;
+use tercet_core::entry::{EntryError, EntryView, EventView, TopicRow, checked_events};
+use tercet_core::protocol::client::EventRun;
 
 /// An event with all that a reader gets of its entry.
 #[derive(Clone, Copy, Debug)]

@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::protocol::archive::PieceRequest;
+
 use super::ArchiveError;
 use super::file::FileName;
-use crate::base::ids::{LogIndex, Offset};
 use crate::log::{DiskError, LogReader, ReadError, SyncTask};
-use crate::protocol::archive::PieceRequest;
 
 /// Files that are deleted, renamed or checked in one step.
 pub(super) const FILES_MAX: usize = 64;

@@ -6,18 +6,18 @@ use std::fs;
 use std::sync::Arc;
 
 use tempfile::TempDir;
-
-use super::step::Syncing;
-use super::{ARCHIVE_NAME, Archive, ArchiveLimits, Archived, ErasureLimits, FileName, RunWriter, Step};
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, Sequence};
-use crate::entry::{
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{COUNTER_MAX, LogIndex, Offset, Sequence};
+use tercet_core::entry::{
     ArchiveRules, Erasure, EventParts, FOREVER_NS, History, KeepRule, Keeping, NEVER, Span, encode_event,
     parse_event,
 };
+use tercet_core::protocol::archive::{ErasureHash, Piece, PieceRequest};
+use tercet_core::protocol::erased::Erased;
+
+use super::step::Syncing;
+use super::{ARCHIVE_NAME, Archive, ArchiveLimits, Archived, ErasureLimits, FileName, RunWriter, Step};
 use crate::log::RealDisk;
-use crate::protocol::archive::{ErasureHash, Piece, PieceRequest};
-use crate::protocol::erased::Erased;
 
 /// The Unix time at log time zero.
 const EPOCH_NS: u64 = 1_000_000 * NS_PER_S;

@@ -7,12 +7,13 @@
 //! The log stores each [`ReplacedLog`] as an empty file, a *note*. This module hides the events in the catalog, and deletes only the notes.
 //! When a checkpoint replaces the log, the reader calls [`Archive::unload`], so that the next load finds the new note.
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::{NEVER, Span};
+
 use super::Archive;
 use super::catalog::Catalog;
 use super::file::FileHeader;
 use super::work::Work;
-use crate::base::ids::LogIndex;
-use crate::entry::{NEVER, Span};
 use crate::log::{Disk, DiskError, ReplacedLog};
 
 /// The part of a file that may come from the end of the replaced log.
@@ -72,9 +73,10 @@ impl<D: Disk> Archive<D> {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::Offset;
+    use tercet_core::entry::LogStart;
+
     use super::{FileHeader, LogIndex, ReplacedLog, find_unconfirmed};
-    use crate::base::ids::Offset;
-    use crate::entry::LogStart;
 
     #[test]
     fn pitfall_81_events_of_the_old_log_are_unconfirmed() {

@@ -12,16 +12,17 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{ArchivedTopics, Entry, LogStart, NEVER, Span};
+use tercet_core::protocol::archive::PieceRequest;
+
 use super::catalog::{File, LogCheck, Part};
 use super::clean::Scan;
 use super::file::{DRAFT_NAME, FileHeader, FileName};
 use super::step::{FILES_MAX, LogSource, Step, Stop, Syncing};
 use super::write::{Draft, Source};
 use super::{Archive, ArchiveError};
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{ArchivedTopics, Entry, LogStart, NEVER, Span};
 use crate::log::{Disk, DiskError, DiskErrorKind, FilterDraft, LogReader, ReadError, SyncTask};
-use crate::protocol::archive::PieceRequest;
 
 /// A sync that the caller was asked to run.
 struct PendingSync {

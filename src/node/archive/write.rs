@@ -9,6 +9,10 @@
 //! Besides writing the draft, this file creates the archive's directory, and deletes a useless or failed draft. If a source
 //! file in the archive is damaged, reading it records a hole in the catalog.
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::Span;
+use tercet_core::protocol::archive::Piece;
+
 use super::catalog::LogCheck;
 use super::file::{FileHeader, FileName, FileWriter, Finished};
 use super::keep_filter::forgotten_index;
@@ -16,10 +20,7 @@ use super::log_times::{DraftTimes, Moment, Timeline};
 use super::runs::{visit_entry, visit_runs};
 use super::step::{LogSource, Step, Stop, Syncing};
 use super::{Archive, ArchiveError};
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::Span;
 use crate::log::{Disk, DiskError, DiskFile};
-use crate::protocol::archive::Piece;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {

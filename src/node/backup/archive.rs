@@ -11,17 +11,18 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::archive::{ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Origins, Step};
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::checksum::crc32;
-use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::entry::{
+use tercet_core::base::bytes::{ByteReader, ByteWriter};
+use tercet_core::base::checksum::crc32;
+use tercet_core::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use tercet_core::entry::{
     ArchiveRules, CONFIGURATION_BYTES_MAX, Configuration, EntryKind, EntryView, LogHistory, RestoreRule, Span,
 };
+use tercet_core::protocol::archive::{Piece, PieceRequest};
+
+use crate::archive::{ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Origins, Step};
 use crate::lifecycle::{GROUP, NodeFailure};
 use crate::log::layout::{RULES_NAME, group_dir};
 use crate::log::{Checkpoint, Disk, DiskFile, Identity, LogError};
-use crate::protocol::archive::{Piece, PieceRequest};
 
 /// An entry that trims the log.
 #[derive(Debug)]

@@ -10,9 +10,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tercet_core::base::layout::LayoutError;
+
 use super::manifest::{MANIFEST_NAME, Manifest, parse_run};
 use super::store::{Store, StoreError, Versioned, request_each};
-use crate::base::layout::LayoutError;
 
 /// A manifest, as a store has it.
 pub(super) struct StoredManifest {

@@ -7,12 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tercet_core::base::checksum::{hash64, mix64};
+use tercet_core::base::ids::{ClusterId, Incarnation};
 
 use super::{Claim, StoredManifest};
 use crate::backup::manifest::{Contents, Manifest, Object, to_key};
 use crate::backup::store::{Listed, Listing, Store, StoreError, Tag, Versioned};
-use crate::base::checksum::{hash64, mix64};
-use crate::base::ids::{ClusterId, Incarnation};
 use crate::log::Lock;
 
 #[derive(Default)]

@@ -13,6 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tercet_client::{Cluster, Error, LogSource};
+use tercet_core::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use tercet_core::entry::{ArchiveRules, Entry, EntryHeader, LogStart};
+
 use super::archive::{
     ArchiveNeeds, find_damage, gaps_before, load_archive, step_archive, write_backup_rules,
 };
@@ -28,9 +32,6 @@ use super::store::Store;
 use super::target::{Inspected, Mode, Target};
 use super::tree::Tree;
 use crate::archive::{Archive, ArchiveLimits};
-use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::client::{Cluster, Error, LogSource};
-use crate::entry::{ArchiveRules, Entry, EntryHeader, LogStart};
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME};
 use crate::log::{
     self, Checkpoint, Disk, DiskError, DiskFile, StoredCheckpoint, StoredHardState, checkpoint_name,

@@ -7,11 +7,12 @@ use std::io::{self, IoSlice, Read, Seek};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::checksum::hash64;
+
 use super::manifest::{MANIFEST_NAME, OBJECTS_NAME};
 use super::names::parse_previous_name;
 use super::released;
 use super::store::{Listed, Listing, Store, StoreError, Tag, Versioned};
-use crate::base::checksum::hash64;
 use crate::log::layout::LOCK_NAME;
 use crate::log::{
     Disk, DiskError, DiskErrorKind, DiskFile, Identity, LOST_AND_FOUND, Lock, RealDisk, create_durably,

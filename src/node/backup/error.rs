@@ -1,7 +1,8 @@
 //! Why a backup has failed.
 
+use tercet_client::Error;
+
 use super::store::StoreError;
-use crate::client::Error;
 use crate::lifecycle::NodeFailure;
 use crate::log::{DiskError, LogError};
 

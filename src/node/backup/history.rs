@@ -6,11 +6,12 @@
 //! If the cluster's log still has the index of the backup's last entry, the check compares the chain values there. Otherwise it compares
 //! where that entry's term has begun ([`Lineage`]). If neither is possible, the update uses nothing of the old backup, and keeps it.
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::Entry;
+
 use super::error::BackupError;
 use super::lineage::Lineage;
 use super::old::OldBackup;
-use crate::base::ids::LogIndex;
-use crate::entry::Entry;
 use crate::log::Checkpoint;
 
 /// What the cluster knows of the old backup's last index.

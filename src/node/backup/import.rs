@@ -10,15 +10,16 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{ArchiveRules, NEVER, Span};
+use tercet_core::protocol::archive::{Piece, PieceRequest};
+
 use super::archive::{check_origins, fill_archive, find_damage, open_archive};
 use super::disk::BackupDisk;
 use super::new_log::read_options;
 use crate::archive::{Archive, ArchiveError, KeepFilter, RunWriter, visit_entry};
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{ArchiveRules, NEVER, Span};
 use crate::lifecycle::NodeFailure;
 use crate::log::{self, RealDisk};
-use crate::protocol::archive::{Piece, PieceRequest};
 
 /// One pass over the input's log takes at most about this much memory.
 const PASS_BYTES_MAX: usize = 256 << 20;

@@ -9,12 +9,13 @@
 
 use std::path::PathBuf;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::ArchiveRules;
+
 use super::manifest::Manifest;
 use super::names::parse_previous_name;
 use super::old::Extent;
 use super::store::Listing;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::ArchiveRules;
 
 #[derive(Debug)]
 pub struct PreviousBackup {

@@ -8,9 +8,10 @@
 
 use std::path::Path;
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::{EntryView, HISTORY_SINCE};
+
 use super::new_log::read_options;
-use crate::base::ids::LogIndex;
-use crate::entry::{EntryView, HISTORY_SINCE};
 use crate::log::{self, Checkpoint, Disk, LogError};
 use crate::stream::{Producers, TermStarts};
 

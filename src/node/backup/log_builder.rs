@@ -1,11 +1,12 @@
 //! Makes the log of a backup, of new entries and of the parts of the old backup.
 
+use tercet_core::base::ids::{LogIndex, Term};
+use tercet_core::entry::{Entry, EntryHeader, EntryKind};
+
 use super::error::BackupError;
 use super::manifest::{LogPart, OBJECT_BYTES};
 use super::part_header::PartHeader;
 use super::tree::Tree;
-use crate::base::ids::{LogIndex, Term};
-use crate::entry::{Entry, EntryHeader, EntryKind};
 use crate::lifecycle::NodeFailure;
 use crate::log::layout::ENTRIES_POSITION;
 

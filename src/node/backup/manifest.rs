@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
+use tercet_core::base::bytes::{ByteReader, ByteWriter};
+use tercet_core::base::checksum::crc32;
+use tercet_core::base::ids::{COUNTER_MAX, ClusterId, Incarnation, LogIndex};
+use tercet_core::base::layout::{Layout, LayoutError, layout};
 use twox_hash::XxHash3_64;
 
 use super::part_header::PartHeader;
 use super::store::Tag;
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::checksum::crc32;
-use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation, LogIndex};
-use crate::base::layout::{Layout, LayoutError, layout};
 use crate::lifecycle::NO_NODE;
 use crate::log::Identity;
 

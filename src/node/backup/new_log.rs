@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
+use tercet_core::base::files::sync_parent;
+use tercet_core::base::ids::{EntryId, LogIndex};
+use tercet_core::base::limits::SEGMENT_BYTES_MIN;
+use tercet_core::entry::{Entry, LogBase};
+
 use super::names::log_of;
-use crate::base::files::sync_parent;
-use crate::base::ids::{EntryId, LogIndex};
-use crate::base::limits::SEGMENT_BYTES_MIN;
-use crate::entry::{Entry, LogBase};
 use crate::lifecycle::{GROUP, NodeFailure};
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, LOCK_NAME};
 use crate::log::{

@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tercet_core::base::ids::{Incarnation, LogIndex, Offset};
+use tercet_core::entry::LogHistory;
+
 use super::disk::BackupDisk;
 use super::error::BackupError;
 use super::manifest::{Contents, LogPart, Manifest, OBJECT_BYTES, Object, extend_checksum};
@@ -15,8 +18,6 @@ use super::new_log::read_options;
 use super::store::{Listing, Store, StoreError, request_each};
 use super::tree::Tree;
 use crate::archive::{ARCHIVE_NAME, Origins};
-use crate::base::ids::{Incarnation, LogIndex, Offset};
-use crate::entry::LogHistory;
 use crate::log::{self, DiskError};
 
 /// A smaller last part is written again with the new entries, so that frequent updates don't leave many objects.

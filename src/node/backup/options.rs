@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use tercet_core::base::ids::Offset;
+use tercet_core::base::limits::CLUSTER_VERSION_MAX;
+
 use super::point::Until;
-use crate::base::ids::Offset;
-use crate::base::limits::CLUSTER_VERSION_MAX;
 
 /// What the operator has decided. All nodes need the same options.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -4,8 +4,9 @@
 //! repeats its first 12 KiB in a few fields. Therefore a reader opens the log without a request, and an update reuses a part without
 //! reading it.
 
-use crate::base::ids::{ClusterId, LogIndex, Offset, Term};
-use crate::base::layout::layout;
+use tercet_core::base::ids::{ClusterId, LogIndex, Offset, Term};
+use tercet_core::base::layout::layout;
+
 use crate::lifecycle::GROUP;
 use crate::log::layout::{SegmentHeader, Slot, encode_head};
 

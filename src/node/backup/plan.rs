@@ -9,6 +9,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_core::base::checksum::fold64;
+use tercet_core::base::ids::{ClusterId, LogIndex, NodeId, Offset};
+use tercet_core::base::limits::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, ENTRY_BYTES_MAX};
+use tercet_core::base::units::counted;
+use tercet_core::entry::{
+    CHOSEN_OFFSET_MAX, Configuration, ERASURES_MAX, Entry, EntryKind, FOREVER_NS, Jump, RestoreRule,
+    SealContext, encode_configuration, offset_at_time,
+};
+
 use super::archive::{ArchiveNeeds, check_origins};
 use super::new_log::read_options;
 use super::options::RestoreOptions;
@@ -16,14 +25,6 @@ use super::point::{Found, Point, PointSearch, Until};
 use super::rules::{Input, RulesPlan};
 use super::service_needs::ServiceNeeds;
 use crate::archive::Archive;
-use crate::base::checksum::fold64;
-use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
-use crate::base::limits::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, ENTRY_BYTES_MAX};
-use crate::base::units::counted;
-use crate::entry::{
-    CHOSEN_OFFSET_MAX, Configuration, ERASURES_MAX, Entry, EntryKind, FOREVER_NS, Jump, RestoreRule,
-    SealContext, encode_configuration, offset_at_time,
-};
 use crate::lifecycle::NodeFailure;
 use crate::log::{self, Checkpoint, Disk, DiskErrorKind, Identity, IdentityError, LogError};
 

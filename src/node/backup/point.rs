@@ -9,11 +9,12 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{LogIndex, Offset, Term};
+use tercet_core::base::units::utc_text;
+use tercet_core::entry::{Configuration, EntryHeader, EntryKind, EntryView};
+
 use super::service_needs::ServiceNeeds;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{LogIndex, Offset, Term};
-use crate::base::units::utc_text;
-use crate::entry::{Configuration, EntryHeader, EntryKind, EntryView};
 use crate::log::Checkpoint;
 
 /// Where a restored log ends: after the last whole entry up to here.

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::bytes::ByteReader;
+
 use super::kept::next_number;
 use super::manifest::{Contents, Manifest, Object};
 use super::names::{log_of, parse_previous_name};
 use super::store::{Listing, Store, StoreError};
-use crate::base::bytes::ByteReader;
 use crate::log::Identity;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME};
 
@@ -76,9 +77,10 @@ pub(super) fn adopt(manifest: &mut Manifest, listing: &Listing) {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{ClusterId, Incarnation};
+
     use super::{Contents, Manifest, adopt};
     use crate::backup::store::Listed;
-    use crate::base::ids::{ClusterId, Incarnation};
 
     fn adopt_keys(keys: &str) -> Manifest {
         let listing = keys.split(' ').map(|key| (key.to_owned(), Listed { bytes: 1, tag: None })).collect();

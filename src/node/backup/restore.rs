@@ -5,6 +5,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use tercet_core::base::ids::{Incarnation, NodeId, Term};
+use tercet_core::entry::{Entry, EntryView};
+use tercet_core::protocol::archive::{Piece, PieceRequest};
+
 use super::archive::{fill_archive, open_archive};
 use super::directory::check_unowned;
 use super::disk::BackupDisk;
@@ -13,14 +17,11 @@ use super::names::log_of;
 use super::new_log::{NewLog, read_options, remove_copy};
 use super::owner::{copy_owner, list_missing_parents};
 use super::plan::RestorePlan;
-use crate::base::ids::{Incarnation, NodeId, Term};
 use crate::config::Settings;
-use crate::entry::{Entry, EntryView};
 use crate::lifecycle::{NodeFailure, log_options, random_incarnation};
 use crate::log::hard_state::HardStateFile;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY, LOCK_NAME, belongs_to_archive};
 use crate::log::{self, Disk, DiskError, DiskFile, Identity, LogOptions, RealDisk};
-use crate::protocol::archive::{Piece, PieceRequest};
 
 /// What a restore has found in its directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -214,13 +215,14 @@ fn copy_archive<D: Disk + Clone>(
 mod tests {
     use std::path::Path;
 
+    use tercet_core::base::ids::{Incarnation, NodeId, Term};
+    use tercet_core::entry::{SealContext, encode_configuration};
+
     use super::{BackupDisk, BackupError, NewLog, Restored, read_options, restore};
     use crate::backup::new_log::remove_copy;
     use crate::backup::options::RestoreOptions;
     use crate::backup::plan::plan_restore;
-    use crate::base::ids::{Incarnation, NodeId, Term};
     use crate::config::{NodeAddresses, Settings};
-    use crate::entry::{SealContext, encode_configuration};
     use crate::lifecycle::NO_NODE;
     use crate::log::hard_state::HardStateFile;
     use crate::log::layout::HARD_STATE_NAME;
@@ -228,7 +230,7 @@ mod tests {
 
     /// Settings with `dir/new` as data directory, and a backup of release 0.5 with two entries that only lacks its end.
     fn unfinished_backup(dir: &Path, name: &str) -> (Settings, NewLog) {
-        let at = "127.0.0.1:9001".parse::<crate::base::address::Address>().unwrap();
+        let at = "127.0.0.1:9001".parse::<tercet_core::base::address::Address>().unwrap();
         let own = NodeAddresses { id: NodeId(1), client: at.clone(), peer: at };
         let settings = Settings::with_defaults("test", own.id, dir.join("new"), &[own]);
         let configuration = settings.first_configuration(settings.cluster_id());

@@ -12,14 +12,15 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{ArchiveRules, History, NEVER, Span};
+
 use super::archive::{find_damage, gaps_before, open_archive};
 use super::names::log_of;
 use super::options::RestoreOptions;
 use super::point::Point;
 use crate::archive::changes::{Place, cover_log, keep_forever};
 use crate::archive::{ARCHIVE_NAME, Archive, FileHeader};
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{ArchiveRules, History, NEVER, Span};
 use crate::lifecycle::NodeFailure;
 use crate::log::{Disk, DiskErrorKind};
 

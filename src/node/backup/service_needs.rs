@@ -3,9 +3,10 @@
 //! The service and the tables each need all entries after the state in their last snapshot. An intact log is not enough: a node that was
 //! too slow can have a log that begins later.
 
-use crate::base::ids::{COUNTER_MAX, LogIndex, ProducerId};
-use crate::base::service::ServiceKind;
-use crate::entry::{EntryKind, EntryView, OpenProducer};
+use tercet_core::base::ids::{COUNTER_MAX, LogIndex, ProducerId};
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::{EntryKind, EntryView, OpenProducer};
+
 use crate::log::Checkpoint;
 use crate::stream::Producers;
 
@@ -74,12 +75,13 @@ impl ServiceNeeds {
 
 #[cfg(test)]
 mod tests {
-    use super::ServiceNeeds;
-    use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
-    use crate::entry::{
+    use tercet_core::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
+    use tercet_core::entry::{
         Entry, LogStart, OpenProducer, SealContext, StatePart, encode_delete_producer, encode_open_producer,
         encode_state_part,
     };
+
+    use super::ServiceNeeds;
 
     const fn at(index: u64) -> SealContext {
         let term = Term(1);

@@ -5,6 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tercet_core::base::ids::{ClusterId, LogIndex};
+use tercet_core::base::text::shown;
 
 use super::claim::{Claim, StoredManifest, delete_garbage};
 use super::error::BackupError;
@@ -16,8 +18,6 @@ use super::released;
 use super::store::{Listing, Store, StoreError};
 use super::tree::Tree;
 use super::uploads::Uploads;
-use crate::base::ids::{ClusterId, LogIndex};
-use crate::base::text::shown;
 use crate::lifecycle::random_incarnation;
 use crate::log::layout::IDENTITY_NAME;
 use crate::log::{Disk, Identity, Lock, RealDisk};

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use tercet_core::base::ids::{ClusterId, LogIndex};
 
 use super::downloads::{Downloads, PREFETCHED_MAX, ReadFailure};
 use super::manifest::{Contents, LogPart, Object};
 use super::names::log_of;
 use super::store::{Store, StoreError};
 use super::uploads::Uploads;
-use crate::base::ids::{ClusterId, LogIndex};
 use crate::log::Lock;
 use crate::log::layout::{ENTRIES_POSITION, parse_segment_name, segment_name};
 

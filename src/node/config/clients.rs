@@ -1,11 +1,11 @@
 //! Parses the file of `security.clients`, which says what each client with a certificate may do. `lifecycle/security.rs` reads the file, also
 //! while the node runs, and applies the result.
 
+use tercet_core::base::text::shown;
+use tercet_core::entry::{TopicFilter, explain_foreign_wildcard, validate_name};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::base::text::shown;
-use crate::entry::{TopicFilter, explain_foreign_wildcard, validate_name};
 use crate::stream::{ClientPermissions, Clients};
 
 /// The keys of a client's table.

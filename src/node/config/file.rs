@@ -2,12 +2,12 @@
 //!
 //! Each value keeps its line number, so that a later error can point to the line.
 
+use tercet_core::base::text::shown;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::ConfigError;
 use super::raw::{Field, Fields, RawNode, RawSettings};
-use crate::base::text::shown;
 use crate::settings::{RawValue, SECTIONS, TOP_ROWS};
 
 /// The name and the text of the file.

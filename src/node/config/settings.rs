@@ -8,15 +8,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use sha2::{Digest, Sha256};
-
-use crate::base::ids::{ClusterId, Incarnation, NodeId};
-use crate::entry::{CLUSTER_VERSION_FIRST, Configuration, Member, MemberAddresses};
-use crate::settings::{LogSettings, NodeAddresses, Settings, Token};
+use tercet_core::base::ids::{ClusterId, Incarnation, NodeId};
+use tercet_core::entry::{CLUSTER_VERSION_FIRST, Configuration, Member, MemberAddresses};
 
 use super::error::ConfigError;
 use super::file::File;
 use super::raw::Flag;
 use super::sources::{Sources, read_settings};
+use crate::settings::{LogSettings, NodeAddresses, Settings, Token};
 
 impl LogSettings {
     /// Additional bytes to keep for members that are behind. The default is four segments.

@@ -4,11 +4,12 @@
 
 use std::path::PathBuf;
 
+use tercet_core::base::files::read_at_most;
+use tercet_core::base::text::as_text;
+
 use super::error::ConfigError;
 use super::file::File;
 use super::raw::{Flag, RawSettings, VARIABLE_PREFIX, variable_name};
-use crate::base::files::read_at_most;
-use crate::base::text::as_text;
 use crate::settings::rows;
 
 /// Variables of the command line that are not settings.

@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{ClusterId, NodeId};
+use tercet_core::entry::Durability;
+
 use super::file::File;
 use super::{Flag, Settings, Sources, ThreadingMode, Token, cluster_id};
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{ClusterId, NodeId};
-use crate::entry::Durability;
 use crate::settings::{IdleStrategy, Row, SECTIONS, TOP_ROWS, rows};
 
 /// The documented configuration file, with two more nodes.

@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use tercet_core::base::address::Address;
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::limits::{NODE_ID_MAX, NODES_MAX};
+use tercet_core::base::text::shown;
+
 use super::error::ConfigError;
 use super::raw::{Field, RawNode, RawSettings};
-use crate::base::address::Address;
-use crate::base::ids::NodeId;
-use crate::base::limits::{NODE_ID_MAX, NODES_MAX};
-use crate::base::text::shown;
 use crate::settings::{
     Format, IdleStrategy, Integer, NodeAddresses, RawValue, ServicePlace, Settings, Size, ThreadingMode,
     check_port, rows,

@@ -3,7 +3,7 @@
 //! The comparison counts lost, duplicated, misplaced and damaged events. Each body is computed from its sequence number, so the load
 //! need not keep the events that it has sent.
 
-use crate::base::prng::Prng;
+use tercet_core::base::prng::Prng;
 
 /// Makes the body of an event from its sequence, so that every reader can check it.
 pub fn make_body(sequence: u64, size: usize, out: &mut Vec<u8>) {

@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::io::Read;
 
-use crate::client::{Outputs, StoredEvent};
+use tercet_client::{Outputs, StoredEvent};
+
 use crate::service::{Service, WriteState};
 
 /// Replies to each call with the beginning of its body, as the service in `perf/aeron` does.

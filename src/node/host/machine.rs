@@ -9,8 +9,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::base::prng::Prng;
-use crate::metrics::{LatencyRecorder, LatencySummary};
+use tercet_core::base::prng::Prng;
+use tercet_core::metrics::{LatencyRecorder, LatencySummary};
 
 /// The duration of each of the three measurements.
 const MEASURE: Duration = Duration::from_millis(500);

@@ -1,11 +1,12 @@
 //! Errors of a node, with their exit codes.
 
+use tercet_core::base::ids::NodeId;
+use tercet_core::net::BindError;
+
 use crate::agent::boot::BootError;
 use crate::agent::rings::control::Fatal;
 use crate::archive::{ArchiveError, ForeignFiles};
-use crate::base::ids::NodeId;
 use crate::log::{DiskError, DiskErrorKind, FormatError, IdentityError, LogError};
-use crate::net::BindError;
 use crate::runtime::StartError;
 
 /// Why a node could not be formatted or started, or stopped. Each message is one line.

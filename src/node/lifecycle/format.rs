@@ -6,11 +6,12 @@
 
 use std::path::PathBuf;
 
+use tercet_core::base::ids::{ClusterId, Incarnation, NodeId};
+use tercet_core::base::limits::NODE_ID_MAX;
+use tercet_core::entry::{Entry, SealContext, encode_configuration};
+
 use super::{GROUP, NodeFailure};
-use crate::base::ids::{ClusterId, Incarnation, NodeId};
-use crate::base::limits::NODE_ID_MAX;
 use crate::config::Settings;
-use crate::entry::{Entry, SealContext, encode_configuration};
 use crate::log::{self, Disk, Identity, IdentityError, LogError, LogOptions, RealDisk};
 
 /// The node id in a backup. No node can use it.

@@ -35,6 +35,15 @@ pub use monitor::{FAMILIES, Family, RaftStatus};
 pub use open_files::raise_file_limit;
 pub use security::check_security;
 
+use tercet_core::base::document::Document;
+use tercet_core::base::ids::{EntryId, GroupId, LogIndex, StartId};
+use tercet_core::base::limits::NODES_MAX;
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::Configuration;
+use tercet_core::http::HttpServer;
+use tercet_core::metrics::Counters;
+use tercet_core::net::{bind_listener, raise_listener};
+
 use self::monitor::{HostGauges, Monitor, Phase, start_http};
 use self::security::Security;
 use crate::agent::batcher::{BatcherLimits, BatcherSettings, RetentionSettings};
@@ -43,17 +52,9 @@ use crate::agent::conductor::ConductorSettings;
 use crate::agent::connections::access::Access;
 use crate::agent::rings::control::{Control, Fatal};
 use crate::agent::service::{ServicePlan, SnapshotDirectory};
-use crate::base::document::Document;
-use crate::base::ids::{EntryId, GroupId, LogIndex, StartId};
-use crate::base::limits::NODES_MAX;
-use crate::base::service::ServiceKind;
 use crate::config::Settings;
-use crate::entry::Configuration;
-use crate::http::HttpServer;
 use crate::log::layout::{LOCK_NAME, OWN_SNAPSHOTS_NAME};
 use crate::log::{Disk, DiskErrorKind, Identity, KnownAddresses, LogError, RealDisk};
-use crate::metrics::Counters;
-use crate::net::{bind_listener, raise_listener};
 use crate::raft::is_unknown_tail;
 use crate::runtime::{Listeners, NodeParts, NodeThreads, ServiceThread};
 

@@ -3,15 +3,16 @@
 //! `agent::boot` does the recovery, which can change the files. This module refuses the directory of another node or cluster, and warns
 //! of settings that the configuration in the log overrides. It also describes what the started node waits for.
 
+use tercet_core::base::ids::{Incarnation, LogIndex, NodeId};
+use tercet_core::base::limits::{CLUSTER_VERSION_MIN, PREVIOUS_RELEASE};
+use tercet_core::entry::{Configuration, Member};
+
 use super::format::{check_owner, log_options};
 use super::{GROUP, NodeFailure};
 use crate::agent::batcher::BatcherStart;
 use crate::agent::boot::{BootError, Booted, boot_with};
 use crate::archive::{Origins, delete_marks};
-use crate::base::ids::{Incarnation, LogIndex, NodeId};
-use crate::base::limits::{CLUSTER_VERSION_MIN, PREVIOUS_RELEASE};
 use crate::config::Settings;
-use crate::entry::{Configuration, Member};
 use crate::log::layout::group_dir;
 use crate::log::{Disk, DiskErrorKind, Identity, LogError, LogOptions, read_configuration};
 

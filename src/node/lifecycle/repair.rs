@@ -3,10 +3,11 @@
 //! This file opens the log for repair, which locks the directory and can rewrite segment headers. It then collects the settings for the
 //! repair's threads. The members come from the settings and the hard state, because the configuration in the log may be damaged.
 
+use tercet_core::base::ids::LogIndex;
+
 use super::format::log_options;
 use super::{NodeFailure, conductor_settings, seed};
 use crate::agent::repair::{KnownMembers, RepairSettings, members_during_repair};
-use crate::base::ids::LogIndex;
 use crate::config::Settings;
 use crate::log::{Disk, Identity, LogError, LogRepair};
 use crate::runtime::{Listeners, RepairParts};

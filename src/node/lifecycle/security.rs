@@ -11,19 +11,20 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
+use tercet_core::base::checksum::hash64;
+use tercet_core::base::document::Document;
+use tercet_core::base::files::read_regular_file;
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::shell::shell_word;
+use tercet_core::base::status::{StatusText, TextKind};
+use tercet_core::base::tls::{ANY_NODE, ClientRefusal, node_name};
+use tercet_core::metrics::Counters;
+use tercet_core::net::{CredentialFiles, Credentials, SharedCredentials};
+
 use crate::agent::connections::access::Access;
 use crate::agent::counters::SecurityCounters;
 use crate::agent::rings::control::Control;
-use crate::base::checksum::hash64;
-use crate::base::document::Document;
-use crate::base::files::read_regular_file;
-use crate::base::ids::NodeId;
-use crate::base::shell::shell_word;
-use crate::base::status::{StatusText, TextKind};
-use crate::base::tls::{ANY_NODE, ClientRefusal, node_name};
 use crate::config::parse_clients;
-use crate::metrics::Counters;
-use crate::net::{CredentialFiles, Credentials, SharedCredentials};
 use crate::settings::{SecuritySettings, Settings};
 use crate::stream::Clients;
 

@@ -11,11 +11,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tercet_core::base::address::Address;
+use tercet_core::base::checksum::crc32;
 
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::layout::ADDRESSES_NAME;
-use crate::base::address::Address;
-use crate::base::checksum::crc32;
 
 /// Many more than the names of seven nodes need.
 const BYTES_MAX: u64 = 64 << 10;

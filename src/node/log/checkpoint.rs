@@ -18,14 +18,15 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::bytes::{ByteReader, ByteWriter, ShortInput};
+use tercet_core::base::checksum::crc32;
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::{COUNTER_MAX, ClusterId, EntryId, GroupId, LogIndex, Offset, Term};
+use tercet_core::base::layout::{LayoutError, layout};
+use tercet_core::entry::{Configuration, ENTRY_VERSION, ENTRY_VERSION_MAX, Entry, EntryKind, LogStart};
+
 use super::layout::{ENTRIES_POSITION, HEADER_BYTES, HeaderFound, SegmentHeader};
 use super::scanner::Tail;
-use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
-use crate::base::checksum::crc32;
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::{COUNTER_MAX, ClusterId, EntryId, GroupId, LogIndex, Offset, Term};
-use crate::base::layout::{LayoutError, layout};
-use crate::entry::{Configuration, ENTRY_VERSION, ENTRY_VERSION_MAX, Entry, EntryKind, LogStart};
 use crate::raft::TermRuns;
 
 /// Maximum size of an image. 100,000 producers with the longest names take a twentieth of it, if each has 32 runs of sequences
@@ -185,7 +186,7 @@ impl Checkpoint {
     ///
     /// # Errors
     /// Never for a decoded checkpoint.
-    pub fn configuration(&self) -> Result<Configuration, crate::entry::EntryError> {
+    pub fn configuration(&self) -> Result<Configuration, tercet_core::entry::EntryError> {
         self.configuration.view().configuration()
     }
 }

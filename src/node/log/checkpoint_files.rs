@@ -4,10 +4,11 @@
 
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::ids::{ClusterId, GroupId, LogIndex};
+
 use super::checkpoint::{CHECKPOINT_BYTES_MAX, CheckpointError, StoredCheckpoint};
 use super::disk::{Disk, DiskErrorKind};
 use super::error::{Corruption, LogError};
-use crate::base::ids::{ClusterId, GroupId, LogIndex};
 
 pub(super) const CHECKPOINT_TEMPORARY: &str = "checkpoint.tmp";
 /// A replaced checkpoint whose file the next one will use.

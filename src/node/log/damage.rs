@@ -12,6 +12,9 @@
 
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::EntryHeader;
+
 use super::LogOptions;
 use super::disk::{Disk, DiskFile};
 use super::error::{Corruption, LogError};
@@ -19,8 +22,6 @@ use super::identity::Identity;
 use super::recovery::LogDirectory;
 use super::scanner::{Contents, Scanner, Tail};
 use super::segment::Live;
-use crate::base::ids::LogIndex;
-use crate::entry::EntryHeader;
 
 /// The scan skips one disk sector after a read error.
 const SECTOR_BYTES: u64 = 512;

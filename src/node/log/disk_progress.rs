@@ -1,6 +1,6 @@
 //! Counts finished disk operations, to distinguish a slow disk from one that hangs.
 
-use crate::base::sync::{Arc, AtomicU64, Ordering};
+use tercet_core::base::sync::{Arc, AtomicU64, Ordering};
 
 /// Number of finished disk operations. The log writer's thread increases it, and the batcher reads it. Starting a new segment needs
 /// several syncs before the writer can report anything.

@@ -12,10 +12,10 @@ use std::io::IoSlice;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use memmap2::MmapRaw;
+use tercet_core::base::document::Document;
+use tercet_core::base::ids::{EntryId, Incarnation, LogIndex, Term};
 
 use super::disk::{Disk, DiskFile};
-use crate::base::document::Document;
-use crate::base::ids::{EntryId, Incarnation, LogIndex, Term};
 
 const RECORD_BYTES: usize = 3 * size_of::<u64>();
 

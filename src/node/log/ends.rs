@@ -9,14 +9,15 @@
 
 use std::io::IoSlice;
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::{Entry, LogStart};
+
 use super::disk::{DiskError, DiskFile};
 use super::layout::{BLOCK_BYTES, ENTRIES_POSITION, SegmentHeader};
 use super::published::Published;
 use super::scanner::Tail;
 use super::segment::{Segment, SegmentStart};
 use super::zeros::ZEROS;
-use crate::base::ids::LogIndex;
-use crate::entry::{Entry, LogStart};
 
 /// Number of written bytes after which their writeback starts.
 const WRITEBACK_BYTES: u64 = 1 << 20;

@@ -3,10 +3,11 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::document::Document;
+use tercet_core::base::ids::LogIndex;
+
 use super::disk::{DiskError, DiskErrorKind};
 use super::layout::{HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY};
-use crate::base::document::Document;
-use crate::base::ids::LogIndex;
 
 /// What to do with a node whose own state is lost.
 pub const REPLACE_NODE: ReplaceNode = ReplaceNode;

@@ -5,7 +5,7 @@
 //!
 //! [`Growth`] only counts. It does no I/O, and the caller passes the time.
 
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
 
 /// A burst counts once the log is this far ahead of a writer at the limit. A single large entry stays below that.
 const BURST_NS: u64 = 250 * NS_PER_MS;

@@ -19,14 +19,15 @@ use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::path::Path;
 
+use tercet_core::base::bytes::{ByteReader, ByteWriter};
+use tercet_core::base::checksum::hash64;
+use tercet_core::base::ids::{COUNTER_MAX, EntryId, Incarnation, LogIndex, NodeId, StartId, Term};
+use tercet_core::base::layout::{LayoutError, layout};
+use tercet_core::base::limits::NODES_MAX;
+use tercet_core::entry::Member;
+
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::error::{LogError, REPLACE_NODE};
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::checksum::hash64;
-use crate::base::ids::{COUNTER_MAX, EntryId, Incarnation, LogIndex, NodeId, StartId, Term};
-use crate::base::layout::{LayoutError, layout};
-use crate::base::limits::NODES_MAX;
-use crate::entry::Member;
 use crate::raft::is_unknown_tail;
 
 /// The version that is written. Versions 1 and 2 can be read: version 2 has no starts, version 1 has no flags either. A
@@ -389,9 +390,10 @@ mod tests {
     use std::path::Path;
     use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+    use tercet_core::base::checksum::crc32;
+    use tercet_core::base::ids::{EntryId, Incarnation, LogIndex, NodeId, StartId, Term};
+
     use super::{BLOCK_BYTES, HardStateFile, Pin, SlotFound, StoredHardState, boot_id_hash, choose_slot};
-    use crate::base::checksum::crc32;
-    use crate::base::ids::{EntryId, Incarnation, LogIndex, NodeId, StartId, Term};
     use crate::log::disk::{DiskError, DiskFile, Mapping};
 
     const CRC_AT: usize = 508;

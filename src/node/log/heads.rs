@@ -19,6 +19,8 @@
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::ids::{ClusterId, LogIndex};
+
 use super::LogOptions;
 use super::checkpoint_files::CheckpointFiles;
 use super::disk::{Disk, DiskFile};
@@ -29,7 +31,6 @@ use super::layout::{
 };
 use super::recovery_rules::{HeaderVerdict, decide_header, decide_slots};
 use super::scanner::{Scanner, Tail};
-use crate::base::ids::{ClusterId, LogIndex};
 
 struct Head {
     seq: u64,

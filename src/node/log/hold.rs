@@ -3,7 +3,7 @@
 //! A reader can still hold a removed segment, and recycling would overwrite the bytes that it reads. So `segments.rs` releases a file only
 //! after this check, which changes nothing.
 
-use crate::base::sync::Arc;
+use tercet_core::base::sync::Arc;
 
 /// Whether nobody else holds `shared`, so all reads through it have finished.
 ///

@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use std::collections::vec_deque::Iter;
 use std::iter::{Skip, Take};
 
-use crate::base::heap::push_in_own_heap;
-use crate::base::ids::LogIndex;
-use crate::entry::Entry;
+use tercet_core::base::heap::push_in_own_heap;
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::Entry;
 
 /// The newest entries of the log, without gaps.
 #[derive(Clone, Debug)]

@@ -9,6 +9,12 @@
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::bytes::ByteReader;
+use tercet_core::base::ids::{ClusterId, Incarnation, LogIndex, NodeId, Offset};
+use tercet_core::base::layout::{LayoutError, layout};
+use tercet_core::base::limits::NODE_ID_MAX;
+use tercet_core::entry::Entry;
+
 use super::LogOptions;
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::error::{IdentityError, REPLACE_NODE};
@@ -19,11 +25,6 @@ use super::layout::{
 };
 use super::scanner::Tail;
 use super::zeros::fill_with_zeros;
-use crate::base::bytes::ByteReader;
-use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId, Offset};
-use crate::base::layout::{LayoutError, layout};
-use crate::base::limits::NODE_ID_MAX;
-use crate::entry::Entry;
 
 /// The version of the data directory's format.
 pub const FORMAT_VERSION: u32 = 1;
@@ -293,9 +294,10 @@ mod tests {
     use std::assert_matches;
     use std::path::Path;
 
+    use tercet_core::base::checksum::crc32;
+    use tercet_core::base::ids::{ClusterId, Incarnation, NodeId};
+
     use super::{Identity, IdentityError};
-    use crate::base::checksum::crc32;
-    use crate::base::ids::{ClusterId, Incarnation, NodeId};
 
     const IDENTITY_BYTES: usize = 64;
 

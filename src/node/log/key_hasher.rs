@@ -3,10 +3,11 @@
 //!
 //! The hashes only save time. If the writer has not seen a segment from its first event on, the reader gets the keys from the file.
 
+use tercet_core::entry::{EntryView, Place};
+
 use super::keys::{FilterDraft, KeyHash, KeyPart};
 use super::layout::{ENTRIES_POSITION, SegmentHeader};
 use super::scanner::Tail;
-use crate::entry::{EntryView, Place};
 
 /// The size of a part, unless the segment would then have fewer than [`PARTS_MIN`].
 const PART_BYTES: u64 = 1 << 20;

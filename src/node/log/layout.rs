@@ -4,10 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::base::bytes::ByteReader;
-use crate::base::ids::{COUNTER_MAX, ClusterId, EntryId, GroupId, LogIndex, Offset, Term};
-use crate::base::layout::{LayoutError, layout};
-use crate::entry::ENTRY_BYTES_MIN;
+use tercet_core::base::bytes::ByteReader;
+use tercet_core::base::ids::{COUNTER_MAX, ClusterId, EntryId, GroupId, LogIndex, Offset, Term};
+use tercet_core::base::layout::{LayoutError, layout};
+use tercet_core::entry::ENTRY_BYTES_MIN;
 
 /// Size of the header's block, and of each slot's block.
 pub const BLOCK_BYTES: u64 = 4096;
@@ -232,12 +232,13 @@ pub fn belongs_to_archive(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::checksum::crc32;
+    use tercet_core::base::ids::{ClusterId, GroupId, LogIndex, Offset, Term};
+
     use super::{
         ENTRIES_POSITION, HEADER_BYTES, HeaderFound, SEGMENT_VERSION, SLOT_BYTES, SegmentHeader, Slot,
         parse_segment_name, segment_name,
     };
-    use crate::base::checksum::crc32;
-    use crate::base::ids::{ClusterId, GroupId, LogIndex, Offset, Term};
 
     const HEADER: SegmentHeader = SegmentHeader {
         cluster_id: ClusterId(7),

@@ -11,12 +11,12 @@ use std::io::IoSlice;
 use std::path::Path;
 
 use memmap2::MmapRaw;
+use tercet_core::base::ids::EntryId;
+use tercet_core::entry::{Entry, EntryView, Probe, probe};
 
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::layout::TAIL_NAME;
 use super::zeros::write_zeros;
-use crate::base::ids::EntryId;
-use crate::entry::{Entry, EntryView, Probe, probe};
 
 /// A node that is never idle writes the segment when the file is full. A larger file would make that pause longer, and raise the p99.
 pub(super) const TAIL_BYTES_MAX: u64 = 16 << 10;

@@ -108,7 +108,7 @@ pub use watermark::IDLE_WATERMARK_NS;
 pub use zeros::PREPARE_SLICE_BYTES;
 
 /// For the tables of `docs/internals/PROTOCOL.md`.
-pub const LAYOUTS: &[crate::base::layout::Layout] = &[
+pub const LAYOUTS: &[tercet_core::base::layout::Layout] = &[
     Identity::LAYOUT,
     hard_state::HardStateSlot::LAYOUT,
     hard_state::StoredStart::LAYOUT,
@@ -122,8 +122,8 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     KeyPart::LAYOUT,
 ];
 
-use crate::base::ids::GroupId;
-use crate::base::limits::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
+use tercet_core::base::ids::GroupId;
+use tercet_core::base::limits::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
 /// How much of the end of a log is read at the start. That takes a fraction of a second on a slow disk.
 const START_READ_BYTES: u64 = 128 << 20;

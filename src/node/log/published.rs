@@ -5,8 +5,8 @@
 //! loads them in the reverse order with acquire. So the end position that it sees covers the last index that it sees.
 //! Bytes below the published end never change (rule 9).
 
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::sync::{AtomicU64, AtomicUsize, Ordering};
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::sync::{AtomicU64, AtomicUsize, Ordering};
 
 /// Distance between two points of the sparse index. A lookup scans at most this far, plus one entry.
 pub const POINT_STRIDE_BYTES: u64 = 64 << 10;

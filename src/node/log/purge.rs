@@ -11,9 +11,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::Erasure;
+
 use super::layout::SegmentHeader;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::Erasure;
 
 /// All erasures so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

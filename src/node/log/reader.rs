@@ -14,14 +14,15 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{Entry, EntryHeader, EntryKind, EntryView, LogStart, Place};
+
 use super::disk::DiskFile;
 use super::error::Corruption;
 use super::layout::{ENTRIES_POSITION, SegmentHeader};
 use super::published::{Point, SparseIndex};
 use super::scanner::Tail;
 use super::segment::{CatalogChange, Segment, point_at};
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EntryHeader, EntryKind, EntryView, LogStart, Place};
 
 /// Minimum size of a read, so that the next entries are in memory.
 const WINDOW_BYTES: u64 = 64 << 10;

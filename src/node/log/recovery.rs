@@ -20,6 +20,9 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tercet_core::base::ids::{ClusterId, EntryId, GroupId, LogIndex};
+use tercet_core::entry::EntryView;
+
 use super::checkpoint::{Checkpoint, StoredCheckpoint};
 use super::checkpoint_files::CheckpointFiles;
 use super::disk::{Disk, DiskErrorKind, DiskFile};
@@ -32,8 +35,6 @@ use super::recovery_rules::{
 use super::scanner::{Contents, RemainingData, Scanner, Tail};
 use super::segment::{Live, Segment};
 use super::{LogOptions, mapped_tail};
-use crate::base::ids::{ClusterId, EntryId, GroupId, LogIndex};
-use crate::entry::EntryView;
 use crate::raft::TermRuns;
 
 /// Where and why a log was cut after a torn write.

@@ -31,8 +31,9 @@
 //! checkpoint. The successor of each sealed segment must exist, and each header must continue the segment before.
 //! Otherwise a segment is missing or corrupt.
 
+use tercet_core::base::ids::{ClusterId, GroupId};
+
 use super::layout::{HeaderFound, SegmentHeader, Slot};
-use crate::base::ids::{ClusterId, GroupId};
 
 /// Whether the next entry is known to have been durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -11,6 +11,9 @@
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::ids::{ClusterId, LogIndex, Term};
+use tercet_core::entry::{Entry, EntryError};
+
 use super::LogOptions;
 use super::damage::{LostRun, open_segments, runs_in};
 use super::disk::{Disk, DiskError, DiskFile, Lock};
@@ -24,8 +27,6 @@ use super::layout::{
 };
 use super::scanner::{Contents, Scanner};
 use super::segment::Live;
-use crate::base::ids::{ClusterId, LogIndex, Term};
-use crate::entry::{Entry, EntryError};
 
 const COPY_BYTES: usize = 1 << 20;
 /// Size of a read after a larger one failed.

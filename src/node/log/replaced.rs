@@ -6,8 +6,8 @@
 //!
 //! *Given up* means discarded with `--accept-loss`; other events can then have the same offsets. This file only builds and parses the name.
 
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::LogStart;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::LogStart;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplacedLog {

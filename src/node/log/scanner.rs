@@ -3,12 +3,13 @@
 //! Recovery and repair read bytes that may be damaged. So [`Scanner`] describes what it finds, and leaves the decision to its caller. It
 //! changes no file. [`Tail`] is the end of the entries so far, which the next entry must continue.
 
+use tercet_core::base::ids::{ClusterId, EntryId, Offset, Term};
+use tercet_core::entry::{ENTRY_BYTES_MIN, EntryError, EntryHeader, EntryView, Probe, probe};
+
 use super::LogOptions;
 use super::disk::{DiskError, DiskFile};
 use super::layout::SegmentHeader;
 use super::published::Point;
-use crate::base::ids::{ClusterId, EntryId, Offset, Term};
-use crate::entry::{ENTRY_BYTES_MIN, EntryError, EntryHeader, EntryView, Probe, probe};
 
 const READ_BYTES: u64 = 1 << 20;
 /// The search for headers after a torn write stops after this distance.

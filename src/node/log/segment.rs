@@ -11,6 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::{EntryHeader, EntryView, LogStart};
+
 use super::disk::{DiskError, DiskFile, Mapping};
 use super::key_hasher::HashedPart;
 use super::layout::{ENTRIES_POSITION, SegmentHeader, Slot};
@@ -18,8 +21,6 @@ use super::published::{Point, Published, PublishedTail, SparseIndex};
 use super::purge::Purged;
 use super::syncs::SyncTask;
 use super::topic_counter::CountedPart;
-use crate::base::ids::LogIndex;
-use crate::entry::{EntryHeader, EntryView, LogStart};
 
 /// A segment file, shared by the writer and all readers. Only the log writer's thread writes to it.
 #[derive(Debug)]

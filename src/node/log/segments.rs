@@ -11,6 +11,8 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::vec::Drain;
 
+use tercet_core::base::ids::{ClusterId, LogIndex, Offset};
+
 use super::LogOptions;
 use super::disk::{DiskError, DiskFile};
 use super::error::{Corruption, LogError};
@@ -22,7 +24,6 @@ use super::scanner::{Scanner, Tail};
 use super::segment::{CatalogChange, Live, Segment, SegmentStart};
 use super::syncs::SyncTask;
 use super::topic_counter::CountedPart;
-use crate::base::ids::{ClusterId, LogIndex, Offset};
 
 /// A segment that was removed from the log. Its file still exists.
 pub(super) struct Removed<F> {

@@ -11,6 +11,8 @@
 
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::clock::NS_PER_S;
+
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::error::LogError;
 use super::files::Files;
@@ -18,7 +20,6 @@ use super::growth::Growth;
 use super::layout::{HEADER_BYTES, HeaderFound, SPARE_NAME, SegmentHeader, free_name, parse_free_name};
 use super::reserve::{Reserve, ReservePlan};
 use super::zeros::{PREPARE_SLICE_BYTES, write_zeros};
-use crate::base::clock::NS_PER_S;
 
 /// Maximum number of trimmed files kept for recycling. Under full load, segments are started faster than trimmed for a while.
 /// If their files were deleted, the next burst would have to create them again.

@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::{Entry, EntryView};
+
 use super::disk::{Disk, Lock};
 use super::error::{Corruption, LogError};
 use super::hard_state::HardStateFile;
@@ -16,8 +19,6 @@ use super::recovery::{Depth, EntriesOnly, LogDirectory};
 use super::segment::CatalogChange;
 use super::verify::lock_for_reading;
 use super::{LogOptions, mapped_tail};
-use crate::base::ids::LogIndex;
-use crate::entry::{Entry, EntryView};
 
 const READ_BYTES: u64 = 1 << 20;
 

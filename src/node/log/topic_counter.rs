@@ -3,9 +3,10 @@
 //! The counts stay in memory, and only save time. The writer drops them if it has not seen exactly the entries of the segment, or if there
 //! are many topics. The reader then counts them [from the file](super::topics).
 
+use tercet_core::entry::{Entry, EntryView, Place, TopicCounts};
+
 use super::layout::SegmentHeader;
 use super::scanner::Tail;
-use crate::entry::{Entry, EntryView, Place, TopicCounts};
 
 /// About 1,500 topics. A larger table would leave the processor's cache, and so delay the writes.
 const ROWS_BYTES_MAX: usize = 64 << 10;

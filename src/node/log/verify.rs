@@ -4,6 +4,9 @@
 
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::ids::{EntryId, LogIndex, Offset};
+use tercet_core::entry::{Configuration, EntryKind, EntryView};
+
 use super::LogOptions;
 use super::checkpoint::{Checkpoint, StoredCheckpoint};
 use super::checkpoint_files::CheckpointFiles;
@@ -14,8 +17,6 @@ use super::identity::Identity;
 use super::layout::{HARD_STATE_NAME, LOCK_NAME, group_dir};
 use super::recovery::{Depth, EntriesOnly, LogDirectory, RecoveryReport, RecoveryVisitor};
 use super::recovery_rules::{Found, Standing};
-use crate::base::ids::{EntryId, LogIndex, Offset};
-use crate::entry::{Configuration, EntryKind, EntryView};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentReport {

@@ -8,10 +8,11 @@
 //!
 //! A *slot* is the stored form of the watermark. It also has the *commit hint*, a lower bound of the commit index.
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::LogIndex;
+
 use super::layout::Slot;
 use super::scanner::Tail;
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::LogIndex;
 
 /// The number of flushes between two writes of the watermark. One such write costs as much as a small entry.
 const FLUSHES_PER_WATERMARK: u32 = 8;

@@ -1,5 +1,3 @@
-//! The messages between nodes, beside those that clients know too.
+//! The messages between nodes. The crate `core` has the frames, and the messages that clients know too.
 
 pub mod peer;
-
-pub use tercet_core::protocol::{archive, client, erased, frame};

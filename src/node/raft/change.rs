@@ -14,6 +14,8 @@
 //! This file changes the membership in the core, and with it the node's role, its timers and the leader's list of peers. A change can
 //! also advance the commit index. The caller writes the configuration entry.
 
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId};
+
 use super::membership::{Membership, MembershipLog};
 use super::message::Message;
 use super::node::Raft;
@@ -21,7 +23,6 @@ use super::progress::{Progress, ProgressState};
 use super::ready::Role;
 use super::state::Leading;
 use super::timer::TimerKind;
-use crate::base::ids::{EntryId, LogIndex, NodeId};
 
 /// A learner may become a voter when it is at most this many entries behind the leader: as many as are in flight to a peer
 /// under load.

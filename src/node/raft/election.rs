@@ -13,13 +13,14 @@
 //!
 //! It writes and sends nothing itself: the caller takes the hard state, the messages and the timer requests from `Raft::ready`.
 
+use tercet_core::base::ids::{EntryId, NodeId, Term};
+
 use super::hard_state::HardState;
 use super::message::Message;
 use super::node::Raft;
 use super::ready::Role;
 use super::state::{PreVoteRequest, Tally};
 use super::timer::TimerKind;
-use crate::base::ids::{EntryId, NodeId, Term};
 
 impl Raft {
     /// Starts a campaign. A node with an unconfirmed tail first asks the others about it (rule 11).

@@ -19,13 +19,14 @@
 //! A message from a leader can also change this node's term, role and timers. A truncation or a checkpoint can change its membership,
 //! and stable entries can clear its unconfirmed tail.
 
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Term};
+
 use super::membership::MembershipLog;
 use super::message::{AppendOutcome, Message};
 use super::node::Raft;
 use super::ready::{LogOp, Role};
 use super::term_runs::TermRuns;
 use super::timer::TimerKind;
-use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
 
 impl Raft {
     /// Makes this node follow `from`, and restarts its timers. If `term` is over, this only notifies the sender, and returns false.

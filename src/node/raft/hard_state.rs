@@ -5,7 +5,7 @@
 
 use std::hash::{Hash, Hasher};
 
-use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, NodeId, Term};
+use tercet_core::base::ids::{COUNTER_MAX, EntryId, LogIndex, NodeId, Term};
 
 /// Term, vote and unconfirmed tail. Always synced to disk, also in a `memory` cluster (rule 6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]

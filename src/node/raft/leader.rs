@@ -10,6 +10,8 @@
 //! A *round* is one numbered heartbeat to all peers. A *probe* is an empty append that tests where a peer's log agrees with the
 //! leader's. A peer's *window* limits its entries and bytes in flight.
 
+use tercet_core::base::ids::{LogIndex, NodeId, Term};
+
 use super::message::{AppendOutcome, Message};
 use super::node::Raft;
 use super::progress::{Progress, ProgressState};
@@ -17,7 +19,6 @@ use super::quorum::Values;
 use super::ready::{LogOp, Role, SendPlan};
 use super::state::{Leading, Tally};
 use super::timer::TimerKind;
-use crate::base::ids::{LogIndex, NodeId, Term};
 
 impl Raft {
     pub(super) fn become_leader(&mut self) {

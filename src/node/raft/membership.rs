@@ -4,10 +4,11 @@
 //! is not enough: [`InForce`] also keeps the earlier ones, until a later one is committed. `change.rs` decides which changes are
 //! allowed.
 
-use crate::base::ids::{LogIndex, NodeId};
-use crate::base::limits::NODES_MAX;
-use crate::raft::quorum::majority;
+use tercet_core::base::ids::{LogIndex, NodeId};
+use tercet_core::base::limits::NODES_MAX;
 use thiserror::Error;
+
+use crate::raft::quorum::majority;
 
 /// Why these nodes cannot be a membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -230,8 +231,9 @@ impl<T> InForce<T> {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{LogIndex, NodeId};
+
     use super::{Membership, MembershipError, MembershipLog};
-    use crate::base::ids::{LogIndex, NodeId};
 
     fn nodes(ids: &[u16]) -> Vec<NodeId> {
         ids.iter().copied().map(NodeId).collect()

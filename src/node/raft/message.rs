@@ -2,7 +2,7 @@
 //!
 //! Each message also has a *slot*, by which `outbox.rs` replaces an older message of the same kind. This file changes no state.
 
-use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, Term};
+use tercet_core::base::ids::{COUNTER_MAX, EntryId, LogIndex, Term};
 
 /// A message between two members. The sender's id is sent separately.
 ///

@@ -3,6 +3,8 @@
 //! Each call changes only the [`Raft`] in memory. Its effects on the disk, the network and the timers are collected until the
 //! caller takes them with [`Raft::ready`].
 
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Term};
+
 use super::hard_state::{HardState, HardStateCell, is_unknown_tail};
 use super::membership::{Membership, MembershipLog};
 use super::message::Message;
@@ -12,7 +14,6 @@ use super::ready::{FinishedRead, LogOp, NotLeader, ReadAborted, Ready, Role, Rol
 use super::state::{Leading, PreVoteCampaign, PreVoteRequest, TailReply, Tally};
 use super::term_runs::TermRuns;
 use super::timer::{TimerKind, TimerSlots};
-use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
 
 /// Settings that do not change while the node runs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -6,9 +6,10 @@
 
 use std::hash::{Hash, Hasher};
 
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::limits::NODES_MAX;
+
 use super::message::{MESSAGE_SLOTS, Message};
-use crate::base::ids::NodeId;
-use crate::base::limits::NODES_MAX;
 
 pub(super) const OUTBOX_MAX: usize = NODES_MAX * MESSAGE_SLOTS as usize;
 

@@ -17,12 +17,13 @@
 //!
 //! A *round* is one period of the timer `PreVoteRetry`.
 
+use tercet_core::base::ids::{EntryId, NodeId};
+
 use super::message::Message;
 use super::node::Raft;
 use super::ready::Role;
 use super::state::{PreVoteCampaign, PreVoteRequest};
 use super::timer::TimerKind;
-use crate::base::ids::{EntryId, NodeId};
 
 /// Rounds of requests in one campaign. They last about until the next election timer.
 const ATTEMPTS: u8 = 40;

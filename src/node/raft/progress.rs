@@ -15,10 +15,12 @@
 //! Waiting for each reply would allow only one append in a round trip. Streaming is faster, but wastes entries until the leader
 //! knows where the logs agree. That is the reason for the two states. This file changes only one [`Progress`], and sends nothing.
 
+use std::collections::VecDeque;
+
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId};
+
 use super::term_runs::TermRuns;
 use super::timer::TimerKind;
-use crate::base::ids::{EntryId, LogIndex, NodeId};
-use std::collections::VecDeque;
 
 /// How entries are sent to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

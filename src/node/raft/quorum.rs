@@ -2,7 +2,7 @@
 //!
 //! This file only computes. A recovering node uses [`blocking_others`] to decide how many voters must answer (`unconfirmed_tail.rs`).
 
-use crate::base::limits::NODES_MAX;
+use tercet_core::base::limits::NODES_MAX;
 
 pub fn majority(voters: usize) -> usize {
     voters / 2 + 1

@@ -2,11 +2,12 @@
 //!
 //! The core does no I/O, so it returns this work as plain values, in a [`Ready`].
 
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Term};
+use thiserror::Error;
+
 use super::hard_state::HardStateWrite;
 use super::message::Message;
 use super::timer::TimerRequest;
-use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
-use thiserror::Error;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {

@@ -6,8 +6,9 @@
 
 use std::hash::{Hash, Hasher};
 
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Term};
+
 use super::progress::Progress;
-use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
 
 /// The votes or pre-votes of this campaign, without the own vote.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]

@@ -3,7 +3,7 @@
 //!
 //! Appending, truncating and trimming change only this list in memory, and no file.
 
-use crate::base::ids::{EntryId, LogIndex, Term};
+use tercet_core::base::ids::{EntryId, LogIndex, Term};
 
 /// A run of entries of the same term. It ends where the next one starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -7,13 +7,14 @@
 //! Without a transfer, the followers would first have to notice that the leader is gone. This file changes the transfer in progress,
 //! its timer and the flag `disk_stalled`. With a stalled disk, the leader steps down at once, unless it is the only voter.
 
+use tercet_core::base::ids::NodeId;
+
 use super::message::Message;
 use super::node::Raft;
 use super::progress::Progress;
 use super::ready::Role;
 use super::state::{Leading, Transfer};
 use super::timer::TimerKind;
-use crate::base::ids::NodeId;
 
 /// Why a leadership transfer was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]

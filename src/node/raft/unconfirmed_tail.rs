@@ -37,12 +37,13 @@
 //! A query carries a term above the tail's. As with pre-votes, a node that hears from a leader does not adopt it, so
 //! a query deposes no leader.
 
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Term};
+
 use super::hard_state::{HardState, is_unknown_tail};
 use super::message::Message;
 use super::node::Raft;
 use super::quorum::blocking_others;
 use super::state::TailReply;
-use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
 
 impl Raft {
     /// Asks all witnesses how far their logs reach. This node's own term doesn't change.

@@ -5,8 +5,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
-
-use crate::base::clock::{Clock, NS_PER_S};
+use tercet_core::base::clock::{Clock, NS_PER_S};
 
 /// `CLOCK_MONOTONIC` and the wall clock. Linux usually reads both without a system call.
 #[derive(Clone, Copy, Debug, Default)]

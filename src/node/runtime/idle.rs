@@ -3,7 +3,8 @@
 //! Spinning saves the time of a wake-up, but takes a core from other threads. So the choice depends on the setting, on the time
 //! without work, and on whether the thread has its own core. This file only decides; the runner spins, yields or sleeps.
 
-use crate::base::clock::NS_PER_MS;
+use tercet_core::base::clock::NS_PER_MS;
+
 use crate::settings::IdleStrategy;
 
 /// A thread without its own core lets others run after this time without work.

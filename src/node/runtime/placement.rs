@@ -8,9 +8,9 @@ use std::io;
 
 use core_affinity::CoreId;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use tercet_core::base::ids::NodeId;
 
 use crate::agent::rings::AgentRole;
-use crate::base::ids::NodeId;
 use crate::settings::{IdleStrategy, ServicePlace, ThreadSettings, ThreadingMode};
 
 /// The thread that runs most agents in `shared` mode.

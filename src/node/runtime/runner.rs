@@ -13,15 +13,15 @@ use std::io;
 use std::time::Duration;
 
 use mio::Waker;
+use tercet_core::base::clock::{Clock, NS_PER_MS};
+use tercet_core::base::net::Readiness;
+use tercet_core::net::{MioNet, Poller};
 
 use super::clock::OsClock;
 use super::idle::{IdleState, Step};
 use crate::agent::Agent;
 use crate::agent::rings::control::{Control, Fatal};
 use crate::agent::rings::wake::{Sleeper, WakeHandle, sleep};
-use crate::base::clock::{Clock, NS_PER_MS};
-use crate::base::net::Readiness;
-use crate::net::{MioNet, Poller};
 use crate::settings::IdleStrategy;
 
 /// The longest sleep, in case a wake-up is lost.

@@ -16,6 +16,9 @@ use std::time::{Duration, Instant};
 use crossbeam::sync::{Parker, Unparker};
 use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_setaffinity};
+use tercet_core::base::clock::Clock;
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::service::ServiceKind;
 
 use super::clock::OsClock;
 use super::idle::{IdleState, Step};
@@ -26,9 +29,6 @@ use crate::agent::service::{
     AgentWakes, AllServiceRings, DispatcherServiceRings, LocalParts, Marker, Markers, ReaderServiceRings,
     RunSave, ServiceLimits, ServicePlan, ServiceRunner, SnapshotDirectory, Surroundings, service_rings,
 };
-use crate::base::clock::Clock;
-use crate::base::ids::NodeId;
-use crate::base::service::ServiceKind;
 use crate::log::layout::{OWN_SNAPSHOTS_NAME, SERVICE_NAME, TABLES_NAME};
 use crate::settings::{IdleStrategy, ServicePlace, ThreadSettings};
 

@@ -8,6 +8,11 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use tercet_core::base::clock::Clock;
+use tercet_core::base::net::Readiness;
+use tercet_core::entry::Durability;
+use tercet_core::metrics::{Counter, Counters};
+
 use super::clock::OsClock;
 use super::runner::Runner;
 use super::service::InlineService;
@@ -16,11 +21,7 @@ use crate::agent::Agent;
 use crate::agent::counters::SharedModeCounters;
 use crate::agent::log_writer::LogWriter;
 use crate::agent::rings::wake::WakeHandle;
-use crate::base::clock::Clock;
-use crate::base::net::Readiness;
-use crate::entry::Durability;
 use crate::log::Disk;
-use crate::metrics::{Counter, Counters};
 use crate::settings::IdleStrategy;
 
 /// Writing more than this to the page cache takes longer than passing the entries to `log-writer`.

@@ -4,11 +4,12 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::net::Readiness;
+use tercet_core::metrics::Counter;
+
 use crate::agent::Agent;
 use crate::agent::rings::ring::{RingReceiver, WakeHandle, ring};
-use crate::base::net::Readiness;
 use crate::log::SyncTask;
-use crate::metrics::Counter;
 
 /// The capacity of the ring. The log has only one sync in progress, but the ring can still hold syncs that the log writer has run itself.
 const TASKS_MAX: usize = 64;

@@ -8,9 +8,10 @@
 //!
 //! A panic poisons the lock that its thread holds, so the other thread never uses a half-changed state.
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::sync::{AtomicU64, Mutex, Ordering};
+
 use crate::agent::rings::wake::WakeHandle;
-use crate::base::clock::NS_PER_MS;
-use crate::base::sync::{AtomicU64, Mutex, Ordering};
 
 const TAKE_OVER_AFTER_NS: u64 = 5 * NS_PER_MS;
 const WATCH_EVERY_NS: u64 = 10 * NS_PER_MS;

@@ -13,6 +13,11 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_setaffinity};
+use tercet_core::base::ids::{GroupId, NodeId};
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::Durability;
+use tercet_core::metrics::Counters;
+use tercet_core::net::MioStream;
 
 use super::clock::OsClock;
 use super::heap::reserve_heap;
@@ -40,12 +45,7 @@ use crate::agent::rings::{
 };
 use crate::agent::service::{AgentWakes, DispatcherServiceRings, LocalParts, ReaderServiceRings};
 use crate::archive::{Archive, ArchiveLimits};
-use crate::base::ids::{GroupId, NodeId};
-use crate::base::service::ServiceKind;
-use crate::entry::Durability;
 use crate::log::{Disk, ListLimits, LogRepair, LogStore};
-use crate::metrics::Counters;
-use crate::net::MioStream;
 use crate::settings::{IdleStrategy, ThreadSettings};
 
 /// The node's bound listeners.

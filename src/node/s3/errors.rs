@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use tercet_core::base::text::shown;
+use tercet_core::base::units::utc_text;
 use ureq::http::StatusCode;
 
 use super::requests::{Action, Answer, Client, Request};
 use crate::backup::StoreError;
-use crate::base::text::shown;
-use crate::base::units::utc_text;
 
 /// Servers differ in the error for a wrong clock, but all send their time.
 const CLOCK_ERROR_MAX: Duration = Duration::from_mins(5);

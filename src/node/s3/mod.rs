@@ -20,8 +20,9 @@ use ureq::http::StatusCode;
 use self::requests::{Answer, Client, Request};
 use self::settings::Settings;
 pub use self::settings::is_address;
+use tercet_core::base::checksum::hash64;
+
 use crate::backup::{Input, Listed, Listing, MANIFEST_NAME, Store, StoreError, Tag, Versioned};
-use crate::base::checksum::hash64;
 use crate::log::Lock;
 
 /// For the commands that have no option `--timeout`.

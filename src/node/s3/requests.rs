@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use rusty_s3::{Bucket, Credentials, S3Action};
+use tercet_core::base::text::shown;
 use ureq::Agent;
 use ureq::http::{self, Method, StatusCode};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 use crate::backup::StoreError;
-use crate::base::text::shown;
 use crate::log::{Disk, RealDisk};
 
 /// S3 allows the same error of a clock for requests with signed headers.

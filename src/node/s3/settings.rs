@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use rusty_s3::{Bucket, Credentials, UrlStyle};
+use tercet_core::base::text::shown;
 use ureq::tls::Certificate;
 
 use crate::backup::StoreError;
-use crate::base::text::shown;
 
 const SCHEME: &str = "s3://";
 const DEFAULT_REGION: &str = "us-east-1";

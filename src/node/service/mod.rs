@@ -17,19 +17,20 @@ use std::error::Error;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
+use tercet_client::{ERROR_BYTES_MAX, Outputs, StoredEvent, check_service_name};
+use tercet_core::base::ids::Sequence;
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::{ERASURES_TOPIC, EventView, RETRIES_PREFIX, Retry};
+use tercet_core::protocol::client::{ReplyKind, ReplyView};
+
 use crate::agent::service::{AppliedOutputs, Input, Machine, ServicePlan, StateMachine};
-use crate::base::ids::Sequence;
-use crate::base::service::ServiceKind;
-use crate::client::{ERROR_BYTES_MAX, Outputs, StoredEvent, check_service_name};
-use crate::entry::{ERASURES_TOPIC, EventView, RETRIES_PREFIX, Retry};
 use crate::lifecycle::NodeBuilder;
-use crate::protocol::client::{ReplyKind, ReplyView};
 
 /// Writes a copy of a [`Service`]'s state.
 pub type WriteState = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 /// A state machine that runs in every node, over the same events. So every node has the same state, and answers
-/// [queries](crate::client::Cluster::service). Its outputs are written exactly once. [`ServiceTest`] tests it without a cluster.
+/// [queries](tercet_client::Cluster::service). Its outputs are written exactly once. [`ServiceTest`] tests it without a cluster.
 ///
 /// One thread creates the service and makes all calls, except that of the closure from [`save`](Self::save).
 ///

@@ -8,10 +8,11 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use tercet_core::base::text::shown;
+use tercet_core::base::units::{duration_text, parse_duration_ns, parse_size_bytes, size_text};
+
 use super::Token;
 use super::types::ServicePlace;
-use crate::base::text::shown;
-use crate::base::units::{duration_text, parse_duration_ns, parse_size_bytes, size_text};
 
 const NAME_BYTES_MAX: usize = 255;
 const CORE_MAX: i64 = 1023;

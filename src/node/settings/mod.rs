@@ -19,14 +19,14 @@ use self::format::{
 };
 pub use self::format::{Format, Integer, RawValue, Size, check_port, parse_core_range};
 pub use self::types::{IdleStrategy, LogFormat, NodeAddresses, ServicePlace, ThreadingMode, Token};
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::NodeId;
-use crate::base::limits::{
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::limits::{
     CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX, ENTRY_BYTES_MAX, NODE_ID_MAX, SEGMENT_BYTES_MAX,
     SEGMENT_BYTES_MIN, SHARED_RING_BYTES, WRITES_MAX,
 };
-use crate::entry::{BatchLimits, Durability};
-use crate::net::CredentialFiles;
+use tercet_core::entry::{BatchLimits, Durability};
+use tercet_core::net::CredentialFiles;
 
 const HOUR_NS: u64 = 3_600 * NS_PER_S;
 const YEAR_NS: u64 = 366 * 24 * HOUR_NS;

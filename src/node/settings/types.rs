@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::base::address::Address;
-use crate::base::ids::NodeId;
+use tercet_core::base::address::Address;
+use tercet_core::base::ids::NodeId;
 
 /// A secret that is part of the cluster id. Never logged.
 #[derive(Clone, PartialEq, Eq, Default)]

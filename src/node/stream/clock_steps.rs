@@ -6,9 +6,9 @@
 //!
 //! The steps are in memory, beside the producers' table, and checkpoints store them. Only applied entries add steps.
 
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::Offset;
-use crate::base::layout::{LayoutError, layout};
+use tercet_core::base::bytes::{ByteReader, ByteWriter};
+use tercet_core::base::ids::Offset;
+use tercet_core::base::layout::{LayoutError, layout};
 
 /// Beyond this number, the two oldest steps are merged. Readers then get more errors than needed, but never fewer.
 const STEPS_MAX: usize = 32;
@@ -121,8 +121,9 @@ impl ClockSteps {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::prng::Prng;
+
     use super::{ByteReader, ClockSteps, Offset, STEPS_MAX};
-    use crate::base::prng::Prng;
 
     #[test]
     fn step_covers_each_time_that_is_out_of_order() {

@@ -1,9 +1,9 @@
 //! What the producers' table stores of a consumer or a service, and how entries change it.
 
-use crate::base::checksum::{fold64, hash64};
-use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::base::layout::layout;
-use crate::entry::{LogStart, Passing, Proof, Replay};
+use tercet_core::base::checksum::{fold64, hash64};
+use tercet_core::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use tercet_core::base::layout::layout;
+use tercet_core::entry::{LogStart, Passing, Proof, Replay};
 
 layout! {
     /// The last valid state of a service. Before its first save, the empty state at its start.

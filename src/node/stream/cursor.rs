@@ -2,12 +2,11 @@
 //!
 //! Matching changes nothing. The caller moves the position with [`Cursor::advance_to`].
 
-use crate::base::ids::Offset;
-use crate::entry::{
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::TopicFilter;
+use tercet_core::entry::{
     AttributeFilter, EntryError, EntryHeader, EntryKind, EntryView, EventView, Events, KEY_ATTRIBUTE,
 };
-
-use crate::entry::TopicFilter;
 
 /// The next offset and the topic filter of a subscriber. Delivery and the reader use it to skip entries without matching events.
 /// Delivery also selects single events with it, for clients that don't get whole entries.

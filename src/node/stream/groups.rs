@@ -6,9 +6,9 @@
 //! The *overlay* has the leader's uncommitted changes to the producers' table. A *slot* is a producer's index in the batch's list of
 //! producers.
 
-use crate::base::ids::{Offset, ProducerId};
-use crate::base::limits::BATCH_EVENTS_MAX;
-use crate::entry::{EventIdentity, EventsView, ProducerRef, Signature, raw_events};
+use tercet_core::base::ids::{Offset, ProducerId};
+use tercet_core::base::limits::BATCH_EVENTS_MAX;
+use tercet_core::entry::{EventIdentity, EventsView, ProducerRef, Signature, raw_events};
 
 use super::runs::Run;
 

@@ -7,10 +7,10 @@
 //! A span here begins at the first event that a snapshot lacks, and ends after the offset at which its last part was written. The list is
 //! beside the producers' table, and checkpoints store it. Only applied entries change it.
 
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::Offset;
-use crate::base::layout::LayoutError;
-use crate::entry::Span;
+use tercet_core::base::bytes::{ByteReader, ByteWriter};
+use tercet_core::base::ids::Offset;
+use tercet_core::base::layout::LayoutError;
+use tercet_core::entry::Span;
 
 /// Further spans join the last one, which can only delay the report that an erasure is complete.
 const SPANS_MAX: usize = 254;

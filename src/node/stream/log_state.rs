@@ -8,13 +8,14 @@
 //!
 //! The state also has a [`TablesRow`], which says where the last snapshot of the tables is in the log.
 
-use super::ids::{CountLimits, IdLimits};
-use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
-use crate::base::layout::layout;
-use crate::entry::{
+use tercet_core::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
+use tercet_core::base::layout::layout;
+use tercet_core::entry::{
     Configuration, EntryHeader, EntryKind, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, SUMS_SINCE, StatePart,
     TABLES_SINCE,
 };
+
+use super::ids::{CountLimits, IdLimits};
 
 layout! {
     /// The last valid state of the tables. Before their first save, the empty state at their start.

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::entry::OpenProducer;
+use tercet_core::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
+use tercet_core::entry::OpenProducer;
 
 use super::ids::PendingIds;
 use super::log_state::LogState;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::entry::{DELETED_TOPICS_TABLE, RETRY_SUFFIX, TopicFilter, consumer_of, strip_later};
+use tercet_core::entry::{DELETED_TOPICS_TABLE, RETRY_SUFFIX, TopicFilter, consumer_of, strip_later};
 
 /// What the clients file says about one client.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -17,6 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use tercet_core::base::checksum::{fold64, hash64};
+use tercet_core::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use tercet_core::entry::{AdvanceItem, Binding, OpenProducer, Proof, Replay, StatePart};
 use thiserror::Error;
 
 use super::clock_steps::ClockSteps;
@@ -27,9 +30,6 @@ use super::log_state::LogState;
 use super::runs::{Run, Runs};
 use super::sums::SequenceSums;
 use super::term_starts::TermStarts;
-use crate::base::checksum::{fold64, hash64};
-use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::entry::{AdvanceItem, Binding, OpenProducer, Proof, Replay, StatePart};
 
 /// Maximum number of producers that are removed or expired per entry, so that a long pause causes no stall. All others
 /// that are due already count as expired.
@@ -701,8 +701,9 @@ impl ProducerTable {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::entry::ConsumerPosition;
+
     use super::{ConsumerState, Epoch, LogState, Offset, Producer, ProducerId, ProducerTable, Sequence};
-    use crate::entry::ConsumerPosition;
     use crate::stream::Producers;
     use crate::stream::overlay::Overlay;
 

@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 
-use crate::base::checksum::fold64;
-use crate::base::ids::{COUNTER_MAX, Offset, Sequence};
-use crate::base::layout::layout;
-use crate::base::limits::PRODUCER_RUNS_MAX;
+use tercet_core::base::checksum::fold64;
+use tercet_core::base::ids::{COUNTER_MAX, Offset, Sequence};
+use tercet_core::base::layout::layout;
+use tercet_core::base::limits::PRODUCER_RUNS_MAX;
 
 layout! {
     /// Events with consecutive sequences and consecutive offsets.

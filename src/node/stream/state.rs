@@ -10,6 +10,11 @@
 //! This file writes only to the caller's buffer. Encoding changes no producer and no id: `begin_state` and `continue_state` take
 //! `&mut self` to track which ids are still to be encoded.
 
+use tercet_core::base::bytes::{ByteReader, ByteWriter, ShortInput};
+use tercet_core::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
+use tercet_core::base::layout::{Layout, LayoutError, layout};
+use tercet_core::base::limits::PRODUCER_RUNS_MAX;
+use tercet_core::entry::{Binding, Configuration, Passing, Proof, Replay, validate_name};
 use thiserror::Error;
 
 use super::clock_steps::{ClockStep, ClockSteps};
@@ -23,11 +28,6 @@ use super::producers::Producers;
 use super::runs::{Run, Runs};
 use super::sums::SequenceSums;
 use super::term_starts::{TermStart, TermStarts};
-use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
-use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::base::layout::{Layout, LayoutError, layout};
-use crate::base::limits::PRODUCER_RUNS_MAX;
-use crate::entry::{Binding, Configuration, Passing, Proof, Replay, validate_name};
 
 const FLAG_ANONYMOUS: u8 = 1;
 const FLAG_EXPIRED: u8 = 2;

@@ -3,10 +3,10 @@
 //! One sum for each event would need too much memory. But each event adds a *term* to the running sum, so the difference of two *marks*
 //! covers all events between them. The cluster keeps marks where repetitions usually begin and end.
 
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::Sequence;
-use crate::base::layout::LayoutError;
-use crate::entry::SumMark;
+use tercet_core::base::bytes::{ByteReader, ByteWriter};
+use tercet_core::base::ids::Sequence;
+use tercet_core::base::layout::LayoutError;
+use tercet_core::entry::SumMark;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct SequenceSums {

@@ -6,10 +6,10 @@
 //!
 //! The list is in memory, beside the producers' table, and checkpoints store it. Only applied entries change it.
 
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::{LogIndex, Term};
-use crate::base::layout::{LayoutError, layout};
-use crate::entry::EntryHeader;
+use tercet_core::base::bytes::{ByteReader, ByteWriter};
+use tercet_core::base::ids::{LogIndex, Term};
+use tercet_core::base::layout::{LayoutError, layout};
+use tercet_core::entry::EntryHeader;
 
 /// Beyond this number of terms, the oldest term is dropped.
 const TERMS_MAX: usize = u8::MAX as usize;
@@ -67,9 +67,10 @@ impl TermStarts {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::Offset;
+    use tercet_core::entry::{SealContext, encode_noop};
+
     use super::{ByteReader, LogIndex, TERMS_MAX, Term, TermStarts};
-    use crate::base::ids::Offset;
-    use crate::entry::{SealContext, encode_noop};
 
     #[test]
     fn only_the_latest_terms_are_known() {

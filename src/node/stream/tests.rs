@@ -2,10 +2,9 @@
 
 use std::assert_matches;
 
-use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::base::limits::PRODUCER_RUNS_MAX;
-
-use crate::entry::{Entry, OpenProducer};
+use tercet_core::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
+use tercet_core::base::limits::PRODUCER_RUNS_MAX;
+use tercet_core::entry::{Entry, OpenProducer};
 
 use super::tests_kit::{CONSUMER, SECOND, TestLog, Written, classify, consumer};
 use super::{
@@ -558,12 +557,12 @@ fn invalid_entry_changes_nothing() {
     header.event_count = 2;
     let mut damaged = bytes;
     damaged[64] = 2;
-    let crc = crate::base::checksum::crc32(&damaged[..76]);
+    let crc = tercet_core::base::checksum::crc32(&damaged[..76]);
     damaged[76..80].copy_from_slice(&crc.to_le_bytes());
     header.header_crc = crc;
     let chain_at = damaged.len() - 16;
     damaged[chain_at..chain_at + 8].copy_from_slice(&header.chain().to_le_bytes());
-    let (view, _) = crate::entry::EntryView::parse(&damaged).unwrap();
+    let (view, _) = tercet_core::entry::EntryView::parse(&damaged).unwrap();
     assert!(producers.apply(&view).is_err());
     assert!(producers.note_appended(&view).is_err());
     assert_eq!(producers, before);

@@ -2,12 +2,12 @@
 
 use std::assert_matches;
 
-use crate::base::ids::{Offset, ProducerId};
-use crate::entry::Entry;
+use tercet_core::base::ids::{Offset, ProducerId};
+use tercet_core::entry::Entry;
+use tercet_core::entry::{FilterError, TopicFilter};
 
 use super::Cursor;
 use super::tests_kit::{SECOND, TestLog};
-use crate::entry::{FilterError, TopicFilter};
 
 const TOPICS: [&str; 4] = ["orders.eu", "orders.us", "quakes", "orders"];
 

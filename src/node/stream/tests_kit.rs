@@ -1,7 +1,9 @@
 //! A log in memory, for the tests.
 
-use crate::base::ids::{ClusterId, Epoch, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term};
-use crate::entry::{
+use tercet_core::base::ids::{
+    ClusterId, Epoch, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
+};
+use tercet_core::entry::{
     BatchAccumulator, BatchLimits, Configuration, ConsumerPosition, Durability, Entry, EventParts, Member,
     OpenProducer, POSITION_ATTRIBUTE, ProducerRef, SealContext, encode_advance, encode_configuration,
     encode_delete_producer, encode_event, encode_noop, encode_open_producer,
@@ -102,7 +104,7 @@ impl TestLog {
             name,
             is_anonymous: true,
             consumer: None,
-            binding: crate::entry::Binding::NONE,
+            binding: tercet_core::entry::Binding::NONE,
             passing: Default::default(),
             service: None,
         };
@@ -187,8 +189,8 @@ pub(super) const fn consumer(reset_to: u64) -> OpenProducer<'static> {
         name: CONSUMER,
         is_anonymous: false,
         consumer: Some(Offset(reset_to)),
-        binding: crate::entry::Binding::NONE,
-        passing: crate::entry::Passing::NONE,
+        binding: tercet_core::entry::Binding::NONE,
+        passing: tercet_core::entry::Passing::NONE,
         service: None,
     }
 }

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use proptest::prelude::{Just, Strategy, prop_oneof};
 use proptest::test_runner::{Config, TestCaseError};
 use proptest::{prop_assert, prop_assert_eq, proptest};
-
-use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::base::limits::PRODUCER_RUNS_MAX;
-use crate::entry::{Entry, EntryKind, OpenProducer};
+use tercet_core::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
+use tercet_core::base::limits::PRODUCER_RUNS_MAX;
+use tercet_core::entry::{Entry, EntryKind, OpenProducer};
 
 use super::tests_kit::{CONSUMER, TestLog, classify, consumer};
 use super::{Admit, ConsumerState, OpenError, OpenPlan, Producers};

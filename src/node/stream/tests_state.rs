@@ -1,10 +1,11 @@
 //! Tests of the encoded producers' table.
 
+use tercet_core::base::ids::ProducerId;
+use tercet_core::base::prng::Prng;
+use tercet_core::entry::Entry;
+
 use super::Producers;
 use super::tests_kit::{CONSUMER, SECOND, TestLog};
-use crate::base::ids::ProducerId;
-use crate::base::prng::Prng;
-use crate::entry::Entry;
 
 /// A random log in which producers are opened, write, expire and are opened again.
 fn busy_log(seed: u64, names_max: u32) -> Vec<Entry> {

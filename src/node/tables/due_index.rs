@@ -9,15 +9,16 @@
 use std::borrow::Borrow;
 use std::ops::Bound;
 
-use super::key::{Bytes, Key};
-use super::map::Map;
-use crate::base::ids::Sequence;
-use crate::base::limits::TIME_OVERHEAD_BYTES;
-use crate::entry::{
+use tercet_core::base::ids::Sequence;
+use tercet_core::base::limits::TIME_OVERHEAD_BYTES;
+use tercet_core::entry::{
     ClockTimes, DueClock, EXPIRED_ATTRIBUTE, EventParts, KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, RowTime,
     checked_events, encode_event, next_checked,
 };
-use crate::protocol::client::{DuePlace, RowDue};
+use tercet_core::protocol::client::{DuePlace, RowDue};
+
+use super::key::{Bytes, Key};
+use super::map::Map;
 
 /// A row that is due, or will be soon.
 pub struct Expiry {

@@ -13,7 +13,7 @@ use std::hint::select_unpredictable;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::base::prefetch::{prefetch, prefetch_shared};
+use tercet_core::base::prefetch::{prefetch, prefetch_shared};
 
 /// A node with more entries or children is split.
 const ENTRIES_MAX: usize = 32;
@@ -345,8 +345,9 @@ mod tests {
     use std::cell::RefCell;
     use std::collections::BTreeMap;
 
+    use tercet_core::base::prng::Prng;
+
     use super::{Bound, Map};
-    use crate::base::prng::Prng;
 
     fn assert_same(map: &Map<Vec<u8>, u64>, model: &BTreeMap<Vec<u8>, u64>, key: &[u8]) {
         assert_eq!((map.len(), map.get(key)), (model.len(), model.get(key)));

@@ -20,23 +20,24 @@ use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use self::due_index::{DueIndex, DueRow, Found};
-use self::key::{Bytes, Key};
-use self::map::Map;
-use crate::base::bytes::ByteReader;
-use crate::base::heap::release_free_memory;
-use crate::base::ids::Offset;
-use crate::base::limits::{
+use tercet_core::base::bytes::ByteReader;
+use tercet_core::base::heap::release_free_memory;
+use tercet_core::base::ids::Offset;
+use tercet_core::base::limits::{
     EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, ROW_OVERHEAD_BYTES, TIME_OVERHEAD_BYTES,
 };
-use crate::base::prefetch::prefetch_shared;
-use crate::entry::{
+use tercet_core::base::prefetch::prefetch_shared;
+use tercet_core::entry::{
     ClockTimes, DueClock, Entry, EventView, KEY_ATTRIBUTE, RowChange, RowTime, TopicFilter, encode_delayed,
     parse_event, strip_later, validate_topic,
 };
-use crate::protocol::client::{
+use tercet_core::protocol::client::{
     DuePlace, EMPTY_PAGE, ReadKind, Record, RecordHead, RowDue, RowRef, TableSize, encode_list, encode_page,
 };
+
+use self::due_index::{DueIndex, DueRow, Found};
+use self::key::{Bytes, Key};
+use self::map::Map;
 
 /// The first byte of a saved state.
 const STATE_VERSION: u8 = 1;
@@ -446,13 +447,14 @@ impl Tables {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{ClientRead, ClockTimes, ReadKind, Tables, TopicFilter, TotalSize};
-    use crate::base::ids::Sequence;
-    use crate::base::prng::Prng;
-    use crate::entry::{
+    use tercet_core::base::ids::Sequence;
+    use tercet_core::base::prng::Prng;
+    use tercet_core::entry::{
         DueClock, EventParts, EventView, RowChange, RowTime, checked_events, encode_event, parse_event,
     };
-    use crate::protocol::client::{Page, TableRead};
+    use tercet_core::protocol::client::{Page, TableRead};
+
+    use super::{ClientRead, ClockTimes, ReadKind, Tables, TopicFilter, TotalSize};
 
     fn list(tables: &Tables, prefix: &[u8]) -> BTreeMap<Vec<u8>, u64> {
         let mut found: BTreeMap<Vec<u8>, u64> = BTreeMap::new();

@@ -1,7 +1,7 @@
 //! A client's read of the tables. It owns its bytes, because it travels from the batcher to the thread of the tables.
 
-use crate::entry::TopicFilter;
-use crate::protocol::client::{ReadKind, TableRead};
+use tercet_core::entry::TopicFilter;
+use tercet_core::protocol::client::{ReadKind, TableRead};
 
 /// A [`TableRead`] that outlives its frame.
 #[derive(Debug)]

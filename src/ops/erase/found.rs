@@ -10,15 +10,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Rows, Target};
-use crate::base::ids::Offset;
-use crate::base::limits::ATTRIBUTES_BYTES_MAX;
-use crate::client::{Cluster, Error, LogEnd, Read, ReadFrom, StartAt, StoredEvent, Until};
-use crate::entry::{
+use tercet_client::{Cluster, Error, LogEnd, Read, ReadFrom, StartAt, StoredEvent, Until};
+use tercet_core::base::ids::Offset;
+use tercet_core::base::limits::ATTRIBUTES_BYTES_MAX;
+use tercet_core::entry::{
     DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, NEVER, RETRY_ATTRIBUTE, Span,
     TIMERS_PRODUCER, consumer_of, partition_of, split_partition,
 };
-use crate::protocol::erased::{Erased, Selection, any_selection};
+use tercet_core::protocol::erased::{Erased, Selection, any_selection};
+
+use super::{Rows, Target};
 
 const WHOLE_LOG: Span = Span::new(Offset(1), NEVER);
 

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 pub use self::found::{Found, visit_events};
 pub use self::rows::Rows;
-use crate::base::ids::Offset;
-use crate::client::{ArchiveChange, ArchiveReport, ArchiveState, Cluster, Error};
-use crate::entry::{Erasure, LATER_PREFIX, NEVER, validate_topic};
-use crate::protocol::erased::Erased;
+use tercet_client::{ArchiveChange, ArchiveReport, ArchiveState, Cluster, Error};
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{Erasure, LATER_PREFIX, NEVER, validate_topic};
+use tercet_core::protocol::erased::Erased;
 
 /// Programs can write rows again while they are deleted.
 const ROUNDS_MAX: usize = 8;

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use tercet_client::{Cluster, Error, Table};
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{check_key, consumer_of};
+use tercet_core::protocol::erased::Erased;
+
 use super::Target;
-use crate::base::ids::Offset;
-use crate::client::{Cluster, Error, Table};
-use crate::entry::{check_key, consumer_of};
-use crate::protocol::erased::Erased;
 
 /// A row or a timer in one of its versions.
 pub struct Version {

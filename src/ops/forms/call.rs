@@ -1,7 +1,7 @@
 //! The event of one call, for `tercet call` and `tercet web`.
 
-use crate::client::{Error, Event};
-use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, check_key};
+use tercet_client::{Error, Event};
+use tercet_core::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, check_key};
 
 /// Passes the event to `send`.
 pub fn with_call<T>(

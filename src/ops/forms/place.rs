@@ -5,14 +5,13 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tercet_client::{Cluster, Position, ReadFrom, StartAt};
+use tercet_core::base::ids::{COUNTER_MAX, ClusterId, LogIndex, Offset};
+use tercet_core::base::text::shown;
+use tercet_core::base::units::parse_duration_ns;
+use tercet_core::entry::Passing;
 use time::OffsetDateTime;
 use time::format_description::well_known::{Iso8601, Rfc3339};
-
-use crate::base::ids::{COUNTER_MAX, ClusterId, LogIndex, Offset};
-use crate::base::text::shown;
-use crate::base::units::parse_duration_ns;
-use crate::client::{Cluster, Position, ReadFrom, StartAt};
-use crate::entry::Passing;
 
 /// A start offset may be this far beyond the end of the log. A busy cluster gets there within seconds.
 const BEYOND_MAX: u64 = 1_000_000;
@@ -103,7 +102,7 @@ pub fn parse_due_time(text: &str) -> Result<SystemTime, String> {
     let time = if text.starts_with('-') { Err(None) } else { parse_time(text) };
     let time = time.map_err(|advice| advice.unwrap_or_else(general))?;
     let now_ns = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
-    crate::client::DueTime::At(time).check(now_ns).map(|_| time).map_err(|error| error.to_string())
+    tercet_client::DueTime::At(time).check(now_ns).map(|_| time).map_err(|error| error.to_string())
 }
 
 /// Parses a time in RFC 3339 or ISO 8601, a Unix time after `@`, or an age such as `-10m`. The error has advice.
@@ -173,8 +172,9 @@ mod tests {
     use std::assert_matches;
     use std::time::{SystemTime, UNIX_EPOCH};
 
+    use tercet_client::StartAt;
+
     use super::{ReadFrom, parse_ago, parse_end_time, parse_time, unix_time_text};
-    use crate::client::StartAt;
 
     #[test]
     fn place_is_a_keyword_an_offset_or_a_time() {

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use data_encoding::BASE64;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tercet_client::StoredEvent;
 
-use crate::client::StoredEvent;
 use crate::forms::json::write_json_line;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,10 +86,10 @@ impl Printer {
 
 #[cfg(test)]
 mod tests {
-    use crate::base::ids::Sequence;
-    use crate::client::StoredEvent;
-    use crate::entry::{EventParts, encode_event, next_checked};
     use serde_json::{Value, json};
+    use tercet_client::StoredEvent;
+    use tercet_core::base::ids::Sequence;
+    use tercet_core::entry::{EventParts, encode_event, next_checked};
 
     use super::Printer;
 

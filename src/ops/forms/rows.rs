@@ -3,14 +3,15 @@
 //! The commands and `tercet web` share these functions, so their output is the same. The file also has the warnings for due times in the
 //! past. It writes only to the caller's buffers.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use data_encoding::BASE64;
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::time::{Duration, UNIX_EPOCH};
+use tercet_client::{Change, DueTime, Row, Timer};
+use tercet_core::entry::parse_event;
 
 use super::print::attributes_json;
-use crate::client::{Change, DueTime, Row, Timer};
-use crate::entry::parse_event;
 use crate::forms::json::write_json_line;
 
 /// A row, or a change of a table, in JSON. A key or a value that is not UTF-8 is in the field whose name ends with `_base64`.

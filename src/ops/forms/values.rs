@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::base::units::parse_duration_ns;
-use crate::client::DueTime;
+use tercet_client::DueTime;
+use tercet_core::base::units::parse_duration_ns;
 
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     parse_duration_ns(text).map(Duration::from_nanos).map_err(|error| error.to_string())

@@ -8,13 +8,13 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tercet_client::{ArchiveState, Cluster, Error, Members, NodeStatus};
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::units::{counted, days_text};
+use tercet_core::entry::{ArchivedTopic, FOREVER_NS, KeepRule, Span};
+use tercet_core::protocol::client::NodeRole;
 
 use super::{Finding, finding};
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::units::{counted, days_text};
-use crate::client::{ArchiveState, Cluster, Error, Members, NodeStatus};
-use crate::entry::{ArchivedTopic, FOREVER_NS, KeepRule, Span};
-use crate::protocol::client::NodeRole;
 
 const ONLY_READABLE: &str = "the rules and their counts cover only the topics that this client may read; an administrator sees all topics";
 
@@ -117,7 +117,7 @@ impl ArchiveList {
 }
 
 /// The number of offsets that a node's archive lacks. `None`: the node has not reported, so the index of its rules is still zero.
-pub fn count_missing(report: &crate::client::ArchiveReport) -> Option<u64> {
+pub fn count_missing(report: &tercet_client::ArchiveReport) -> Option<u64> {
     (report.rules_index > LogIndex::ZERO).then(|| report.count_missing())
 }
 

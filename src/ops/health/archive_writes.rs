@@ -3,10 +3,11 @@
 //! The log is trimmed only when the leader and a majority have archived its events. So the advice depends on the node's role, and on how
 //! many voters fail. The check only reads the answers of the nodes.
 
+use tercet_client::NodeStatus;
+use tercet_core::protocol::client::NodeRole;
+
 use super::standbys::is_standby;
 use super::{Finding, finding};
-use crate::client::NodeStatus;
-use crate::protocol::client::NodeRole;
 
 fn is_failing(status: &NodeStatus) -> bool {
     status.metrics.archive_is_failing

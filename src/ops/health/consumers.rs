@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tercet_core::base::document::Document;
+use tercet_core::base::units::age_text;
+use tercet_core::protocol::client::NodeRole;
 
 use super::Row;
-use crate::base::document::Document;
-use crate::base::units::age_text;
-use crate::protocol::client::NodeRole;
 
 /// Information that does not count as a problem. Any client may ask for the status, so the summary names no consumer.
 #[derive(Debug)]

@@ -3,8 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-
-use crate::client::{ConsumerStatus, Producer, TopicStatus, WorkerStatus};
+use tercet_client::{ConsumerStatus, Producer, TopicStatus, WorkerStatus};
 
 pub fn worker_json(worker: &WorkerStatus) -> Value {
     json!({

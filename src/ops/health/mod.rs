@@ -18,9 +18,9 @@ pub mod tables;
 
 use std::time::Duration;
 
-use crate::base::ids::Offset;
-use crate::client::{Error, NodeStatus};
-use crate::entry::Span;
+use tercet_client::{Error, NodeStatus};
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::Span;
 
 /// A server and its answer.
 pub type Row = (String, Result<NodeStatus, Error>);

@@ -5,6 +5,8 @@
 use std::ops::RangeInclusive;
 
 use serde_json::{Map, Value, json};
+use tercet_client::SlowEvent;
+use tercet_core::base::limits::CLUSTER_VERSION_MIN;
 
 use super::consumers::ConsumerSummary;
 use super::problems::{Problem, entries_to_repair, find_problems, is_recovering, is_rolled_back, storage};
@@ -12,8 +14,6 @@ use super::service::service_to_json;
 use super::standbys::{role_of, standbys_to_json};
 use super::tables::tables_to_json;
 use super::{Row, checksum_text, slowest};
-use crate::base::limits::CLUSTER_VERSION_MIN;
-use crate::client::SlowEvent;
 
 /// The cluster versions whose data directories the previous release can read. A node that repairs its log reports zero.
 const DOWNGRADE_VERSIONS: RangeInclusive<u64> = 1..=CLUSTER_VERSION_MIN as u64;

@@ -7,11 +7,12 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use tercet_client::{Cluster, Error, Latency, NodeStatus, SlowEvent};
+use tercet_core::protocol::client::NodeRole;
+
 use super::Row;
 use super::problems::{Problem, find_problems};
 use super::stages::Stages;
-use crate::client::{Cluster, Error, Latency, NodeStatus, SlowEvent};
-use crate::protocol::client::NodeRole;
 
 /// The maximum length of [`History::rates`], which `tercet top` shows as bars.
 const SAMPLES_MAX: usize = 300;

@@ -4,11 +4,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use tercet_client::NodeStatus;
+use tercet_core::base::status::{StatusText, TextKind};
+use tercet_core::base::tls::ClientRefusal;
+use tercet_core::base::units::age_text;
+
 use super::{Finding, finding};
-use crate::base::status::{StatusText, TextKind};
-use crate::base::tls::ClientRefusal;
-use crate::base::units::age_text;
-use crate::client::NodeStatus;
 
 /// Reports missing or expiring certificates, invalid files, and a node that accepts connections without TLS.
 pub(super) fn check_security(status: &NodeStatus) -> Vec<Finding> {

@@ -4,15 +4,15 @@
 //! *Outputs* are the events that the service publishes. This file sends no requests, and keeps no state.
 
 use serde_json::{Value, json};
+use tercet_client::NodeStatus;
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::document::Document;
+use tercet_core::base::service::{Agreement, ServiceCondition};
+use tercet_core::base::status::TextKind;
+use tercet_core::base::text::shown;
+use tercet_core::base::units::{counted, duration_text, size_text};
 
 use super::{Finding, Row, finding};
-use crate::base::clock::NS_PER_S;
-use crate::base::document::Document;
-use crate::base::service::{Agreement, ServiceCondition};
-use crate::base::status::TextKind;
-use crate::base::text::shown;
-use crate::base::units::{counted, duration_text, size_text};
-use crate::client::NodeStatus;
 use crate::health::Unhealthy;
 
 const PAGE: &str = "service-does-not-work.md";
@@ -230,8 +230,9 @@ pub(super) fn service_to_json(status: &NodeStatus) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::protocol::client::NodeRole;
+
     use super::check_space;
-    use crate::protocol::client::NodeRole;
     use crate::sample_status::status;
 
     #[test]

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tercet_client::{STAGES, SlowEvent};
 
-use crate::client::{STAGES, SlowEvent};
 use crate::forms::show;
 
 /// The stage in which an event has spent most of its time.

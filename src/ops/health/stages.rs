@@ -7,11 +7,11 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
+use tercet_client::{Latency, STAGES, SlowEvent};
+use tercet_core::metrics::{LatencyRecorder, LatencySummary, histogram_names};
 
 use super::slowest::{self, LongestStage, longest_stage};
-use crate::client::{Latency, STAGES, SlowEvent};
 use crate::forms::show;
-use crate::metrics::{LatencyRecorder, LatencySummary, histogram_names};
 
 /// The CSS class of each stage, in the order of `STAGES`. The classes are colours in `bench/report.css`.
 const CLASSES: [&str; STAGES.len()] = ["third", "fourth", "second", "first", "fifth"];

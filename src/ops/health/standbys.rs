@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tercet_client::{NodeStatus, StandbyProgress};
+use tercet_core::base::units::{age_text, counted};
+use tercet_core::protocol::client::NodeRole;
 
 use super::{Finding, Row, finding};
-use crate::base::units::{age_text, counted};
-use crate::client::{NodeStatus, StandbyProgress};
-use crate::protocol::client::NodeRole;
 
 const PAGE: &str = "second-site.md";
 /// A standby node that is further behind is a problem.
@@ -135,11 +135,12 @@ pub(super) fn standbys_to_json(rows: &[Row]) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use tercet_client::Error;
+    use tercet_core::protocol::client::NodeRole;
+
     use super::describe_standbys;
-    use crate::client::Error;
     use crate::health::Row;
     use crate::health::problems::find_problems;
-    use crate::protocol::client::NodeRole;
     use crate::sample_status::status;
 
     /// Node 3 is a standby node. The first counters are those of the leader.

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tercet_client::{Cluster, Error, NodeStatus, TableStatus};
+use tercet_core::base::document::Document;
+use tercet_core::base::service::ServiceCondition;
+use tercet_core::base::status::TextKind;
+use tercet_core::base::units::{age_text, counted, size_text};
+use tercet_core::protocol::client::NodeRole;
 
 use super::service::FREE_STATES_MIN;
 use super::{ANSWER_TIMEOUT, Finding, Row, finding};
-use crate::base::document::Document;
-use crate::base::service::ServiceCondition;
-use crate::base::status::TextKind;
-use crate::base::units::{age_text, counted, size_text};
-use crate::client::{Cluster, Error, NodeStatus, TableStatus};
 use crate::health::Unhealthy;
-use crate::protocol::client::NodeRole;
 
 const PAGE: &str = "tables-are-full.md";
 /// From this part of the limit on, `status` warns.
@@ -216,8 +216,9 @@ pub(super) fn tables_to_json(status: &NodeStatus) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::protocol::client::NodeRole;
+
     use super::check_tables;
-    use crate::protocol::client::NodeRole;
     use crate::sample_status::status;
 
     #[test]

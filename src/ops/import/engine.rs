@@ -9,15 +9,16 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
+use tercet_client::describe_reused_id;
+use tercet_client::{Ack, Error, Publisher};
+use tercet_core::base::limits::EVENT_BODY_BYTES_MAX;
+use tercet_core::base::pace::Pace;
+use tercet_core::entry::RowChange;
+
 use super::event::{FieldError, Fields, InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
 use super::lines::{LineNumbers, list_numbers};
 use super::tally::Tally;
-use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::base::pace::Pace;
-use crate::client::describe_reused_id;
-use crate::client::{Ack, Error, Publisher};
-use crate::entry::RowChange;
 
 /// Lines to send before the next poll for acknowledgements.
 const BURST: usize = 1024;

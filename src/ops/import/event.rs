@@ -10,16 +10,16 @@ use std::time::{Duration, UNIX_EPOCH};
 use data_encoding::BASE64;
 use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-
-use super::field::{find_field, to_text};
-use super::republished;
-use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
-use crate::base::text::shown;
-use crate::client::{Cluster, Due, DueTime, Event, Timing};
-use crate::entry::{
+use tercet_client::{Cluster, Due, DueTime, Event, Timing};
+use tercet_core::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
+use tercet_core::base::text::shown;
+use tercet_core::entry::{
     CORRECTION_ATTRIBUTE, DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, INPUT_ATTRIBUTE, KEY_ATTRIBUTE,
     POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, Trace, check_key, is_time_attribute, target_topic,
 };
+
+use super::field::{find_field, to_text};
+use super::republished;
 
 /// The longest key of an event that is no row. Half of the space remains for other attributes.
 pub const KEY_BYTES_MAX: usize = limits::ATTRIBUTES_BYTES_MAX / 2;
@@ -285,7 +285,7 @@ impl<'a> InputEvent<'a> {
                     let name = crc32fast::hash(&key);
                     event.set(ID_ATTRIBUTE, format!("{prefix}timer/{offset}-{timestamp_unix_ns}-{name:x}"));
                     // A later export has the same timer with less time left.
-                    event.set(INPUT_ATTRIBUTE, format!("{:x}", crate::entry::sum_input(&event.body)));
+                    event.set(INPUT_ATTRIBUTE, format!("{:x}", tercet_core::entry::sum_input(&event.body)));
                 }
                 event.due = Some(Due::from(time).named(key));
             }

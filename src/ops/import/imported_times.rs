@@ -7,10 +7,11 @@
 
 use std::time::{Duration, SystemTime};
 
+use tercet_client::{Due, DueTime, Row};
+use tercet_core::base::units::counted;
+use tercet_core::entry::target_topic;
+
 use super::event::InputEvent;
-use crate::base::units::counted;
-use crate::client::{Due, DueTime, Row};
-use crate::entry::target_topic;
 
 /// The sort key of a timer in an export. Delays and times of day can't be compared, so all delays come first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
-use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::base::text::{BYTE_ORDER_MARK, NotText, as_text};
-use crate::client::Publisher;
+use tercet_client::Publisher;
+use tercet_core::base::limits::EVENT_BODY_BYTES_MAX;
+use tercet_core::base::text::{BYTE_ORDER_MARK, NotText, as_text};
 
 const READ_BYTES: usize = 64 << 10;
 const STACK_BYTES: usize = 64 << 10;

@@ -3,7 +3,7 @@
 //! Some attributes belong to state that a copy doesn't carry: a table, a transaction, or the record of a retry. Such an event is still
 //! published, but the user gets a warning.
 
-use crate::entry::{
+use tercet_core::entry::{
     DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, LETTER_OFFSET_ATTRIBUTE, ROW_ATTRIBUTE, WRITES_ATTRIBUTE,
 };
 

@@ -7,12 +7,12 @@ use std::hash::BuildHasher;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tercet_client::Ack;
+use tercet_client::explain_direct_write;
+use tercet_core::base::units::counted;
+use tercet_core::entry::RowChange;
 
 use super::imported_times::ImportedTimes;
-use crate::base::units::counted;
-use crate::client::Ack;
-use crate::client::explain_direct_write;
-use crate::entry::RowChange;
 
 /// The maximum number of counted keys, so that an endless input can't fill the memory. Tables of the default size have at most a quarter of
 /// this.
@@ -162,8 +162,9 @@ impl Tally {
 mod tests {
     use std::time::Instant;
 
+    use tercet_client::Ack;
+
     use super::Tally;
-    use crate::client::Ack;
 
     #[test]
     fn duplicates_and_offsets_are_counted() {

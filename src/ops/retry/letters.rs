@@ -6,18 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::{attribute, read};
-use crate::base::checksum::hash64;
-use crate::base::ids::Offset;
-use crate::base::shell::shell_word;
-use crate::base::text::shown;
-use crate::base::units::counted;
-use crate::client::{Cluster, Error, Event, Read, ReadFrom, Reading, StartAt, StoredEvent};
-use crate::entry::{
+use tercet_client::{Cluster, Error, Event, Read, ReadFrom, Reading, StartAt, StoredEvent};
+use tercet_core::base::checksum::hash64;
+use tercet_core::base::ids::Offset;
+use tercet_core::base::shell::shell_word;
+use tercet_core::base::text::shown;
+use tercet_core::base::units::counted;
+use tercet_core::entry::{
     BLANK_LETTER_ATTRIBUTE, DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, ID_ATTRIBUTE, INCOMPLETE_LETTER,
     INPUT_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, RETRY_ATTRIBUTE, Replay, SUM_ATTRIBUTE, WRITES_ATTRIBUTE,
     consumer_of, partition_of, validate_topic,
 };
+
+use super::{attribute, read};
 
 /// The attribute of a dead letter that has the topic of the original event.
 const TOPIC: &str = "tercet.topic";

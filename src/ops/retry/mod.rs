@@ -14,14 +14,14 @@ mod timestamps;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use tercet_client::{Cluster, Error, ErrorKind, Publisher, Row, StartAt, StoredEvent, Subscriber};
+use tercet_core::base::ids::Offset;
+use tercet_core::base::text::shown;
+use tercet_core::base::units::counted;
+use tercet_core::entry::{RETRIES_PREFIX, RETRY_SUFFIX, RowChange, TopicFilter, consumer_of};
 
 use self::letters::{Letter, Letters};
 use self::timestamps::Timestamps;
-use crate::base::ids::Offset;
-use crate::base::text::shown;
-use crate::base::units::counted;
-use crate::client::{Cluster, Error, ErrorKind, Publisher, Row, StartAt, StoredEvent, Subscriber};
-use crate::entry::{RETRIES_PREFIX, RETRY_SUFFIX, RowChange, TopicFilter, consumer_of};
 
 /// The values of the rows. Only an earlier release can have left a letter of which nothing shows whether it was retried.
 const DONE: &[u8] = b"done";

@@ -12,12 +12,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tercet_client::{Cluster, Error, ErrorKind, PositionStore, Publisher, StartAt, Table};
+use tercet_core::base::checksum::crc32;
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::{DEAD_LETTER_ATTRIBUTE, RETRY_SUFFIX};
+
 use super::letters::{Letter, Letters, cover_topics};
 use super::{DONE, DOUBTFUL, attribute, read};
-use crate::base::checksum::crc32;
-use crate::base::ids::LogIndex;
-use crate::client::{Cluster, Error, ErrorKind, PositionStore, Publisher, StartAt, Table};
-use crate::entry::{DEAD_LETTER_ATTRIBUTE, RETRY_SUFFIX};
 
 /// The table has this row once it has all retries of earlier releases.
 const MIGRATED: &str = "migrated";

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use tercet_client::{Cluster, Error, ErrorKind, StartAt};
+
 use super::letters::{Letter, identify_event};
 use super::read;
-use crate::client::{Cluster, Error, ErrorKind, StartAt};
 
 /// If two originals are more offsets apart, a new subscription costs less than a read of the events between them.
 const DISTANCE_MAX: u64 = 10_000;

@@ -7,14 +7,14 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use tercet_client::{Cluster, ConsumerStatus, ReadFrom, Reset, ResetTo};
+use tercet_core::base::text::{escape, shown};
+use tercet_core::base::units::age_text;
+use tercet_ops::forms::place::{check_place, parse_place};
+use tercet_ops::health::lists::{consumer_json, consumer_with_workers_json, consumers_json};
+use tercet_ops::retry::{Retried, retry};
 
 use crate::args::connect::{self, ClusterOptions};
-use crate::base::text::{escape, shown};
-use crate::base::units::age_text;
-use crate::client::{Cluster, ConsumerStatus, ReadFrom, Reset, ResetTo};
-use crate::ops::forms::place::{check_place, parse_place};
-use crate::ops::health::lists::{consumer_json, consumer_with_workers_json, consumers_json};
-use crate::ops::retry::{Retried, retry};
 use crate::terminal::exit::{FAILED, Failure, Outcome};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;

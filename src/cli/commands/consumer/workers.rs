@@ -1,8 +1,9 @@
 //! Formats the table of workers for `tercet consumer show`: the programs that use a consumer, their partitions, and how far each is
 //! behind.
 
-use crate::base::units::age_text;
-use crate::client::WorkerStatus;
+use tercet_client::WorkerStatus;
+use tercet_core::base::units::age_text;
+
 use crate::terminal::output;
 
 pub fn to_table(workers: &[WorkerStatus], is_shared: bool) -> String {

@@ -6,7 +6,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::client::{Cluster, NodeStatus, StartAt, StoredEvent};
+use tercet_client::{Cluster, NodeStatus, StartAt, StoredEvent};
+
 use crate::terminal::exit::{Failure, UNAVAILABLE};
 use crate::terminal::interrupt::Interrupt;
 

@@ -6,11 +6,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::base::pace::Pace;
-use crate::client::{Ack, Error, Event, Publisher};
-use crate::host::ack_gaps::AckGaps;
-use crate::host::comparison::make_body;
-use crate::metrics::LatencyRecorder;
+use tercet_client::{Ack, Error, Event, Publisher};
+use tercet_core::base::pace::Pace;
+use tercet_core::metrics::LatencyRecorder;
+use tercet_node::host::ack_gaps::AckGaps;
+use tercet_node::host::comparison::make_body;
+
 use crate::terminal::interrupt::Interrupt;
 
 pub const TOPIC: &str = "load";

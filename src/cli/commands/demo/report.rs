@@ -4,9 +4,9 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
+use tercet_core::base::units::show_ns;
+use tercet_core::metrics::LatencySummary;
 
-use crate::base::units::show_ns;
-use crate::metrics::LatencySummary;
 use crate::terminal::output;
 
 pub struct Check {

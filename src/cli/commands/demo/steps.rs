@@ -8,21 +8,22 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use tercet_client::{Cluster, NodeStatus};
+use tercet_core::base::ids::{LogIndex, NodeId};
+use tercet_core::entry::Durability;
+use tercet_node::config::Sources;
+use tercet_node::host::comparison::{Comparison, Faults};
+use tercet_ops::health::checksum_text;
+use tercet_ops::import::engine::{self, Job, Progress};
+use tercet_ops::import::input::Input;
+use tercet_ops::import::tally::Tally;
+
 use super::checks;
 use super::load::{self, LoadResult};
 use super::report::Report;
-use crate::base::ids::{LogIndex, NodeId};
-use crate::client::{Cluster, NodeStatus};
-use crate::config::Sources;
-use crate::entry::Durability;
 use crate::events::import::Ended;
-use crate::host::comparison::{Comparison, Faults};
 use crate::local::cluster::NodeProcesses;
 use crate::local::verify::check;
-use crate::ops::health::checksum_text;
-use crate::ops::import::engine::{self, Job, Progress};
-use crate::ops::import::input::Input;
-use crate::ops::import::tally::Tally;
 use crate::terminal::exit::{FAILED, Failure};
 use crate::terminal::interrupt::Interrupt;
 
@@ -109,7 +110,7 @@ impl<'a> Demo<'a> {
             let _ = waker.wake();
         });
         let job = Job { topic: QUAKES_TOPIC, ..Job::default() };
-        let mut is_interrupted = |_: Progress, _: &crate::client::Publisher| self.interrupt.is_set();
+        let mut is_interrupted = |_: Progress, _: &tercet_client::Publisher| self.interrupt.is_set();
         let engine::Report { tally, lines, outcome } =
             engine::run(&mut publisher, input, job, &mut is_interrupted);
         let ended = Ended {
@@ -338,11 +339,12 @@ impl<'a> Demo<'a> {
         let mut found = Vec::new();
         for node in &self.cluster.nodes {
             let mut at_index = None;
-            let checked = check(&crate::backup::Input::of_node(&node.data_dir), &mut |entry, _: LogIndex| {
-                if entry.header().index.0 == index {
-                    at_index = Some(entry.chain());
-                }
-            });
+            let checked =
+                check(&tercet_node::backup::Input::of_node(&node.data_dir), &mut |entry, _: LogIndex| {
+                    if entry.header().index.0 == index {
+                        at_index = Some(entry.chain());
+                    }
+                });
             match checked {
                 Ok(report) => {
                     entries = entries.max(report.recovery.entries);

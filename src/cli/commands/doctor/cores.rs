@@ -6,11 +6,12 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use tercet_node::host::cores::{join_cores, parse_cores};
+use tercet_node::log::layout::LOCK_NAME;
+use tercet_node::settings::ThreadSettings;
+
 use super::check::Check;
 use super::host::Host;
-use crate::host::cores::{join_cores, parse_cores};
-use crate::log::layout::LOCK_NAME;
-use crate::settings::ThreadSettings;
 
 /// The limits of one process.
 #[derive(Default)]

@@ -7,9 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
+use tercet_node::host::machine::{Mount, find_mount};
 
 use super::check::Check;
-use crate::host::machine::{Mount, find_mount};
 
 /// Each segment and each client needs a file.
 const OPEN_FILES_MIN: u64 = 65_536;

@@ -8,10 +8,11 @@ use std::net::ToSocketAddrs;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use tercet_core::base::address::Address;
+use tercet_core::metrics::{LatencyRecorder, LatencySummary};
+use tercet_ops::forms::show;
+
 use super::check::Check;
-use crate::base::address::Address;
-use crate::metrics::{LatencyRecorder, LatencySummary};
-use crate::ops::forms::show;
 
 const CONNECTIONS: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -15,19 +15,19 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
+use tercet_core::base::document::Document;
+use tercet_core::entry::Durability;
+use tercet_core::metrics::LatencySummary;
+use tercet_node::config::Settings;
+use tercet_node::host::machine::Limits;
+use tercet_node::lifecycle::check_security;
+use tercet_ops::forms::show;
 
 use self::check::Check;
 use self::cores::{Cores, find_node};
 use self::host::Host;
 use self::measure::RoundTrips;
 use crate::args::node;
-use crate::base::document::Document;
-use crate::config::Settings;
-use crate::entry::Durability;
-use crate::host::machine::Limits;
-use crate::lifecycle::check_security;
-use crate::metrics::LatencySummary;
-use crate::ops::forms::show;
 use crate::terminal::exit::{Failure, Outcome};
 use crate::terminal::output;
 
@@ -208,9 +208,10 @@ fn print_text(checks: &[Check], expected: &Expected) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::metrics::LatencySummary;
+    use tercet_node::host::machine::Limits;
+
     use super::{Durability, Expected, RoundTrips, check_flushes, existing_parent};
-    use crate::host::machine::Limits;
-    use crate::metrics::LatencySummary;
 
     fn latency(p50_ns: u64, p99_ns: u64) -> LatencySummary {
         LatencySummary { p50_ns, p99_ns, ..LatencySummary::default() }

@@ -5,11 +5,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use tercet_node::host::cores::{join_cores, parse_cores};
+use tercet_node::settings::{IdleStrategy, ThreadSettings};
+
 use super::check::Check;
 use super::cores::Cores;
 use super::host::Host;
-use crate::host::cores::{join_cores, parse_cores};
-use crate::settings::{IdleStrategy, ThreadSettings};
 
 /// Light sleep states, such as C1 and C1E, end within this time.
 const EXIT_LATENCY_US_MAX: u64 = 10;

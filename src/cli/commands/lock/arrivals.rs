@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::ffi::c_int;
 
-use crate::base::clock::NS_PER_MS;
+use tercet_core::base::clock::NS_PER_MS;
 
 /// How long a signal waits for further recipients, because a sender needs time to signal several processes.
 pub const WAIT_NS: u64 = 50 * NS_PER_MS;

@@ -20,6 +20,8 @@ use std::{fs, io};
 use clap::Args;
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{self, Pid, WaitOptions, WaitStatus};
+use tercet_client::system::boot_ns;
+use tercet_core::base::clock::NS_PER_S;
 
 use super::arrivals::{Arrivals, Recipient, Sent, WAIT_NS};
 use super::messages::{CommandEnded, Order, receive, send};
@@ -29,8 +31,6 @@ use super::processes::{
 };
 use super::signals::{self, KEYBOARD_SIGNALS, STOP_SIGNALS};
 use super::spawn::start;
-use crate::base::clock::NS_PER_S;
-use crate::client::system::boot_ns;
 use crate::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::terminal::interrupt::is_ignored_by;
 use crate::terminal::output::print_stderr;
@@ -102,7 +102,7 @@ pub fn run(options: &GuardOptions) -> Outcome {
 
     // The command starts only after a deadline that is still in the future.
     let until_ns = match notifications.recv() {
-        Ok(Notification::Order(Order::Signal { .. })) => return Err(crate::client::Error::Interrupted.into()),
+        Ok(Notification::Order(Order::Signal { .. })) => return Err(tercet_client::Error::Interrupted.into()),
         Ok(Notification::Order(Order::HeldUntil(until_ns))) if until_ns > boot_ns() => until_ns,
         _ => {
             return Err(Failure::new(

@@ -30,15 +30,15 @@ use std::time::Duration;
 use clap::Args;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::Pid;
+use tercet_client::Lock;
+use tercet_core::base::shell::last_argument;
+use tercet_core::base::text::shown;
 
 use self::messages::{CommandEnded, Order, receive, send};
 use self::processes::{adopt_orphans, has_child, kill_descendants, send_to_all};
 use self::signals::Received;
 use crate::args::connect::{self, TlsOptions};
 use crate::args::{parse_delay, parse_timeout};
-use crate::base::shell::last_argument;
-use crate::base::text::shown;
-use crate::client::Lock;
 use crate::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE, reserve_code_1};
 use crate::terminal::inherited;
 use crate::terminal::interrupt::Interrupt;

@@ -11,9 +11,8 @@ use std::{fmt, fs, io};
 
 use rustix::io::Errno;
 use rustix::process::{self, Pid, WaitOptions};
-
-use crate::base::text::escape;
-use crate::client::system::boot_ns;
+use tercet_client::system::boot_ns;
+use tercet_core::base::text::escape;
 
 pub const GUARD_NAME: &CStr = c"lock-guard";
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

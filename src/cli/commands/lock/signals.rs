@@ -14,9 +14,9 @@ use libc::{SIGALRM, SIGHUP, SIGINT, SIGIO, SIGPROF, SIGPWR, SIGQUIT, SIGTERM, SI
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::siginfo::Cause;
+use tercet_client::system::boot_ns;
 
 use super::messages::{Order, send};
-use crate::client::system::boot_ns;
 use crate::terminal::interrupt::{Interrupt, without_ignored};
 use crate::terminal::output::finish_stderr;
 

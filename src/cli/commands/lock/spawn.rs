@@ -19,10 +19,10 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
+use tercet_client::system::boot_ns;
 
 use super::processes::adopt_orphans;
 use super::signals::{self, KEYBOARD_SIGNALS};
-use crate::client::system::boot_ns;
 use crate::terminal::inherited;
 
 /// Linux before 5.9 can't close all descriptors in one call.

@@ -10,18 +10,18 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use tercet_core::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use tercet_core::base::units::{counted, show_bytes};
+use tercet_core::entry::{NEVER, Span};
+use tercet_node::backup::{
+    ArchiveNeeds, Input, check_origins, find_damage, gaps_before, read_options, visit_archive,
+};
+use tercet_node::lifecycle::NodeFailure;
+use tercet_node::log::{VerifyReport, read_checkpoints, read_first_offset};
 
 use super::check_hard_state;
 use super::export::Export;
-use crate::backup::{
-    ArchiveNeeds, Input, check_origins, find_damage, gaps_before, read_options, visit_archive,
-};
-use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::base::units::{counted, show_bytes};
-use crate::entry::{NEVER, Span};
-use crate::lifecycle::NodeFailure;
 use crate::local::verify::check;
-use crate::log::{VerifyReport, read_checkpoints, read_first_offset};
 use crate::terminal::exit::Failure;
 use crate::terminal::output::print_stderr;
 

@@ -7,16 +7,15 @@ use std::io::{self, Write};
 
 use data_encoding::BASE64;
 use serde_json::{Map, Value, json};
-
-use crate::archive::KeepFilter;
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::units::counted;
-use crate::entry::{
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::units::counted;
+use tercet_core::entry::{
     Comparison, Configuration, ConsumerPosition, EntryKind, EntryView, EventView, EventsView, Jump, LogStart,
     PositionsView, ProducerRef, StatePart,
 };
-use crate::ops::forms::print::attributes_json;
-use crate::ops::health::checksum_text;
+use tercet_node::archive::KeepFilter;
+use tercet_ops::forms::print::attributes_json;
+use tercet_ops::health::checksum_text;
 
 const SHOWN_CHARS: usize = 100;
 
@@ -38,7 +37,7 @@ impl<W: Write> Dump<W> {
             return;
         }
         let printed = if self.json {
-            crate::ops::forms::json::write_json_line(
+            tercet_ops::forms::json::write_json_line(
                 &mut self.out,
                 &to_json(entry, commit_hint, &mut self.erasures),
             )
@@ -178,7 +177,7 @@ fn event_json(offset: Offset, event: &EventView<'_>, producer: Option<ProducerRe
 }
 
 fn configuration_json(configuration: &Configuration) -> Value {
-    let ids = |members: &[crate::entry::Member]| -> Vec<u16> {
+    let ids = |members: &[tercet_core::entry::Member]| -> Vec<u16> {
         members.iter().map(|member| member.node_id.0).collect()
     };
     let describe_jump = |jump: &Jump| json!({ "index": jump.index.0, "first_offset": jump.first.0, "next_offset": jump.next.0 });

@@ -8,11 +8,12 @@ use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::archive::{Archived, KeepFilter};
-use crate::base::units::counted;
-use crate::client::StoredEvent;
-use crate::entry::{ArchiveRules, EntryView};
-use crate::ops::forms::print::Printer;
+use tercet_client::StoredEvent;
+use tercet_core::base::units::counted;
+use tercet_core::entry::{ArchiveRules, EntryView};
+use tercet_node::archive::{Archived, KeepFilter};
+use tercet_ops::forms::print::Printer;
+
 use crate::terminal::output::print_stderr;
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns

@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use tercet_core::base::ids::LogIndex;
+use tercet_core::base::units::counted;
+use tercet_core::entry::Span;
+use tercet_node::archive::delete_marks;
+use tercet_node::backup::{self, ArchiveNeeds, Input, Lineage, check_origins, gaps_before, read_options};
+use tercet_node::lifecycle::{GROUP, NO_NODE, NodeFailure};
+use tercet_node::log::layout::{LOCK_NAME, group_dir};
+use tercet_node::log::{Disk, RealDisk, read_checkpoints, read_entries, read_first_offset};
+use tercet_node::s3::{is_address, open_input};
 
-use crate::archive::delete_marks;
-use crate::backup::{self, ArchiveNeeds, Input, Lineage, check_origins, gaps_before, read_options};
-use crate::base::ids::LogIndex;
-use crate::base::units::counted;
-use crate::entry::Span;
-use crate::lifecycle::{GROUP, NO_NODE, NodeFailure};
 use crate::local::verify::check;
-use crate::log::layout::{LOCK_NAME, group_dir};
-use crate::log::{Disk, RealDisk, read_checkpoints, read_entries, read_first_offset};
-use crate::s3::{is_address, open_input};
 use crate::terminal::exit::{FAILED, Failure, Outcome};
 use crate::terminal::output;
 

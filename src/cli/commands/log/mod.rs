@@ -19,14 +19,15 @@ use self::dump::Dump;
 use self::export::Export;
 pub use self::import::import_archive;
 pub use self::report::to_json;
-use crate::archive::KeepFilter;
-use crate::backup::{ArchiveNeeds, Input, PointSearch, Until, read_options};
-use crate::base::ids::Offset;
-use crate::entry::Span;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::Span;
+use tercet_node::archive::KeepFilter;
+use tercet_node::backup::{ArchiveNeeds, Input, PointSearch, Until, read_options};
+use tercet_node::log::layout::HARD_STATE_NAME;
+use tercet_node::log::{LogError, LostRun, VerifyReport, read_checkpoints};
+use tercet_node::s3::open_input;
+
 use crate::local::verify::{CheckError, check};
-use crate::log::layout::HARD_STATE_NAME;
-use crate::log::{LogError, LostRun, VerifyReport, read_checkpoints};
-use crate::s3::open_input;
 use crate::terminal::exit::{FAILED, Failure, Outcome};
 use crate::terminal::output::{self, is_broken_pipe};
 
@@ -135,13 +136,14 @@ fn check_hard_state(data_dir: &Path, report: VerifyReport) -> Result<VerifyRepor
 
 /// A node's log can end with a leader's checkpoint, but each backup has entries.
 fn check_backup_has_entries(data_dir: &Path, report: VerifyReport) -> Result<VerifyReport, CheckError> {
-    if report.recovery.entries > 0 || report.identity.node_id != crate::lifecycle::NO_NODE {
+    if report.recovery.entries > 0 || report.identity.node_id != tercet_node::lifecycle::NO_NODE {
         return Ok(report);
     }
     let what = "the backup has lost its segments".to_owned();
     let first = report.last.index.next();
     Err(CheckError::Log(
-        crate::log::Corruption { file: data_dir.to_owned(), position: 0, first, last: None, what }.into(),
+        tercet_node::log::Corruption { file: data_dir.to_owned(), position: 0, first, last: None, what }
+            .into(),
     ))
 }
 
@@ -151,7 +153,7 @@ fn find_lost_entries(input: &Input, error: &CheckError) -> Vec<LostRun> {
         return Vec::new();
     }
     // This fails if more than entries is damaged. The first error is then all that is reported.
-    crate::log::lost_runs(&input.disk, &input.dir, &read_options()).unwrap_or_default()
+    tercet_node::log::lost_runs(&input.disk, &input.dir, &read_options()).unwrap_or_default()
 }
 
 pub fn dump(options: &LogOptions) -> Outcome {

@@ -4,13 +4,13 @@ use std::fmt::Write;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use tercet_core::base::ids::EntryId;
+use tercet_core::base::limits::NODE_ID_MAX;
+use tercet_node::backup::{NoPoint, Point};
+use tercet_ops::health::checksum_text;
 
 use super::{LogError, LostRun, VerifyReport};
-use crate::backup::{NoPoint, Point};
-use crate::base::ids::EntryId;
-use crate::base::limits::NODE_ID_MAX;
 use crate::local::verify::CheckError;
-use crate::ops::health::checksum_text;
 
 fn id_json(id: EntryId) -> Value {
     json!({ "term": id.term.0, "index": id.index.0 })

@@ -17,6 +17,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
+use tercet_client::{Cluster, End, ErrorKind, ReadFrom, explain_start_beyond_end};
+use tercet_core::entry::KEY_ATTRIBUTE;
+use tercet_ops::forms::place::{check_place, parse_end_time, parse_place};
+use tercet_ops::forms::print::Printer;
 
 use self::confirm::Confirmations;
 use self::progress::SearchProgress;
@@ -24,10 +28,6 @@ use self::source::Source;
 use self::start::wait_for_start;
 use crate::args::connect::{self, TlsOptions};
 use crate::args::{parse_attribute, parse_base64};
-use crate::client::{Cluster, End, ErrorKind, ReadFrom, explain_start_beyond_end};
-use crate::entry::KEY_ATTRIBUTE;
-use crate::ops::forms::place::{check_place, parse_end_time, parse_place};
-use crate::ops::forms::print::Printer;
 use crate::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome, UNAVAILABLE};
 use crate::terminal::interrupt::{GRACE, Interrupt};
 use crate::terminal::output::{
@@ -139,7 +139,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
     options
         .topic
         .iter()
-        .filter_map(|filter| crate::client::take_filter_warning(filter))
+        .filter_map(|filter| tercet_client::take_filter_warning(filter))
         .for_each(crate::terminal::output::print_stderr);
 
     let interrupt = Interrupt::install(GRACE)?;

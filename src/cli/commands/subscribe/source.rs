@@ -7,12 +7,13 @@
 
 use std::time::Duration;
 
-use super::SubscribeOptions;
-use crate::base::shell::reset_command;
-use crate::client::{
+use tercet_client::{
     Cluster, Consumer, End, Error, LogEnd, Read, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until,
     Waker,
 };
+use tercet_core::base::shell::reset_command;
+
+use super::SubscribeOptions;
 use crate::terminal::exit::Failure;
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::print_stderr;

@@ -5,9 +5,10 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
+use tercet_client::{Cluster, WindowEnd};
+use tercet_core::base::units::age_text;
+
 use super::SubscribeOptions;
-use crate::base::units::age_text;
-use crate::client::{Cluster, WindowEnd};
 use crate::terminal::exit::Failure;
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::{print_stderr, wait_until_stdout_closes};

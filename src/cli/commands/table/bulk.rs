@@ -8,19 +8,19 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
+use tercet_client::{Cluster, Table, check_table_name};
+use tercet_core::base::units::counted;
+use tercet_core::entry::{LATER_PREFIX, target_topic};
+use tercet_ops::forms::rows::write_row;
+use tercet_ops::import::engine::{self, Job, Report, Stop};
+use tercet_ops::import::event::{Fields, id_prefix};
+use tercet_ops::import::imported_times::sort_timers;
+use tercet_ops::import::input::{Input, InputEnd, Rules};
+use tercet_ops::import::lines::list_numbers;
+use tercet_ops::import::tally::Tally;
 
 use crate::args::connect::ClusterOptions;
-use crate::base::units::counted;
-use crate::client::{Cluster, Table, check_table_name};
-use crate::entry::{LATER_PREFIX, target_topic};
 use crate::events::import::{Terminal, open_input};
-use crate::ops::forms::rows::write_row;
-use crate::ops::import::engine::{self, Job, Report, Stop};
-use crate::ops::import::event::{Fields, id_prefix};
-use crate::ops::import::imported_times::sort_timers;
-use crate::ops::import::input::{Input, InputEnd, Rules};
-use crate::ops::import::lines::list_numbers;
-use crate::ops::import::tally::Tally;
 use crate::terminal::exit::{FAILED, Failure, INTERRUPTED};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;
@@ -213,7 +213,7 @@ pub fn delete(table: &Table, prefix: &[u8], is_confirmed: bool, is_json: bool) -
     bar.finish_and_clear();
     let deleted = deleted.map_err(|error| {
         // The leader takes no delete after one that it has refused.
-        if error.kind() == crate::client::ErrorKind::Refused && bar.position() == 0 {
+        if error.kind() == tercet_client::ErrorKind::Refused && bar.position() == 0 {
             return error.into();
         }
         let done = counted(bar.position(), "row is", "rows are");

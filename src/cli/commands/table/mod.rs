@@ -14,17 +14,17 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
+use tercet_client::{Change, Cluster, DueTime};
+use tercet_core::base::limits::EVENT_BODY_BYTES_MAX;
+use tercet_core::base::text::{escape, shown, write_escaped};
+use tercet_ops::forms::json::write_json_line;
+use tercet_ops::forms::place::parse_due_time;
+use tercet_ops::forms::rows::{RowJson, write_change, write_row};
+use tercet_ops::health::tables::{ListedTable, TableList, TablesSize};
 
 use self::bulk::ImportOptions;
 use crate::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::args::{parse_delay, parse_timeout};
-use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::base::text::{escape, shown, write_escaped};
-use crate::client::{Change, Cluster, DueTime};
-use crate::ops::forms::json::write_json_line;
-use crate::ops::forms::place::parse_due_time;
-use crate::ops::forms::rows::{RowJson, write_change, write_row};
-use crate::ops::health::tables::{ListedTable, TableList, TablesSize};
 use crate::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::terminal::interrupt::{GRACE, Interrupt};
 use crate::terminal::output;
@@ -276,7 +276,7 @@ fn write(
     table: &str,
     Force { force }: Force,
     options: &ClusterOptions,
-    change: impl FnOnce(&mut crate::client::Table) -> Result<u64, crate::client::Error>,
+    change: impl FnOnce(&mut tercet_client::Table) -> Result<u64, tercet_client::Error>,
 ) -> Result<(), Failure> {
     let offset = change(&mut connect(options)?.table(table)?.forced(force))?;
     let text = if options.json { json!({ "offset": offset }) } else { offset.into() };
@@ -386,7 +386,7 @@ fn watch(options: &WatchOptions, interrupt: &Interrupt) -> Result<(), Failure> {
                     ));
                 }
             }
-            change => drop(change.map_err(crate::client::Error::for_watcher)?),
+            change => drop(change.map_err(tercet_client::Error::for_watcher)?),
         }
     }
 }

@@ -8,14 +8,14 @@ use ratatui::layout::{Constraint, Flex, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Text};
 use ratatui::widgets::Sparkline;
+use tercet_client::NodeStatus;
+use tercet_ops::forms::show;
+use tercet_ops::health::consumers::ConsumerSummary;
+use tercet_ops::health::sample::{History, RatePoint, Sample};
+use tercet_ops::health::stages::Stages;
+use tercet_ops::health::standbys::{describe_standbys, role_of};
+use tercet_ops::health::{Row, slowest};
 
-use crate::client::NodeStatus;
-use crate::ops::forms::show;
-use crate::ops::health::consumers::ConsumerSummary;
-use crate::ops::health::sample::{History, RatePoint, Sample};
-use crate::ops::health::stages::Stages;
-use crate::ops::health::standbys::{describe_standbys, role_of};
-use crate::ops::health::{Row, slowest};
 use crate::terminal::output;
 
 const HEADER: Style = Style::new().add_modifier(Modifier::DIM);
@@ -208,7 +208,7 @@ fn slowest_events(history: &History) -> Text<'static> {
         return Text::default();
     };
     let header = ["SLOWEST EVENTS", "AGE", "TIME", "WAITED MOSTLY FOR"].map(str::to_owned).to_vec();
-    let row = |event: &crate::client::SlowEvent| {
+    let row = |event: &tercet_client::SlowEvent| {
         let slowest::LongestStage { name: stage, time } = slowest::longest_stage(event);
         vec![
             event.offset.to_string(),

@@ -14,12 +14,12 @@ use clap::Args;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use tercet_client::Cluster;
+use tercet_ops::health::sample::{History, Sample};
+use tercet_ops::health::{ANSWER_TIMEOUT, no_answer};
 
 use crate::args::connect::{self, TlsOptions};
 use crate::args::parse_timeout;
-use crate::client::Cluster;
-use crate::ops::health::sample::{History, Sample};
-use crate::ops::health::{ANSWER_TIMEOUT, no_answer};
 use crate::terminal::exit::{Failure, INTERRUPTED, Outcome};
 use crate::terminal::interrupt::{GRACE, Interrupt};
 use crate::terminal::output;
@@ -134,8 +134,9 @@ fn draw_text(history: &History, width: u16, height: u16) -> String {
 mod tests {
     use std::net::TcpListener;
 
+    use tercet_client::Cluster;
+
     use super::{History, Sample, draw_text};
-    use crate::client::Cluster;
 
     #[test]
     fn narrow_terminal_shows_whole_problems() {

@@ -5,17 +5,17 @@ use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
 use serde_json::json;
+use tercet_client::{ArchiveState, Cluster, Error, Event};
+use tercet_core::base::ids::Offset;
+use tercet_core::base::text::shown;
+use tercet_core::base::units::{counted, days_text, size_text, utc_text};
+use tercet_core::entry::{ERASURES_TOPIC, Erasure, validate_topic};
+use tercet_core::protocol::erased::Erased;
+use tercet_ops::erase::{self, Found, Rows, Target};
 
 use super::shared::{list_names, to_time};
 use crate::args::connect::ClusterOptions;
 use crate::args::parse_base64;
-use crate::base::ids::Offset;
-use crate::base::text::shown;
-use crate::base::units::{counted, days_text, size_text, utc_text};
-use crate::client::{ArchiveState, Cluster, Error, Event};
-use crate::entry::{ERASURES_TOPIC, Erasure, validate_topic};
-use crate::ops::erase::{self, Found, Rows, Target};
-use crate::protocol::erased::Erased;
 use crate::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::terminal::output;
 

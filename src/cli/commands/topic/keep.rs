@@ -12,21 +12,21 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
+use tercet_client::{ArchiveChange, ArchiveState, Cluster, Error};
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::shell::last_argument;
+use tercet_core::base::text::{escape, shown};
+use tercet_core::base::units::{counted, days_text, show_bytes};
+use tercet_core::entry::{
+    DEAD_LETTERS_PATTERN, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping, Span, is_keep_pattern,
+};
+use tercet_gateway::kafka::gateway::{disown_rule, read_wanted_ages};
+use tercet_gateway::kafka::wire::is_valid_topic;
+use tercet_ops::health::archive::{ArchiveList, count_missing};
 
 use super::shortening::{Deleted, to_filter};
 use crate::args::connect::ClusterOptions;
 use crate::args::parse_delay;
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::shell::last_argument;
-use crate::base::text::{escape, shown};
-use crate::base::units::{counted, days_text, show_bytes};
-use crate::client::{ArchiveChange, ArchiveState, Cluster, Error};
-use crate::entry::{
-    DEAD_LETTERS_PATTERN, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping, Span, is_keep_pattern,
-};
-use crate::kafka::gateway::{disown_rule, read_wanted_ages};
-use crate::kafka::wire::is_valid_topic;
-use crate::ops::health::archive::{ArchiveList, count_missing};
 use crate::terminal::exit::Failure;
 use crate::terminal::output;
 
@@ -113,7 +113,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         check_rule_before_restore(cluster)?;
     }
     // A process gives this warning about another system's syntax only once.
-    if let Some(warning) = crate::client::take_filter_warning(pattern).filter(|_| !options.stop) {
+    if let Some(warning) = tercet_client::take_filter_warning(pattern).filter(|_| !options.stop) {
         output::print_stderr(format_args!("{warning}{}", guess_patterns(pattern)));
     }
 

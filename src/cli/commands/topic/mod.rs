@@ -9,12 +9,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use tercet_client::{Cluster, TopicStatus};
+use tercet_core::base::text::escape;
+use tercet_core::base::units::{age_text, show_bytes};
+use tercet_ops::health::lists::{topic_idle, topics_json};
 
 use crate::args::connect::{self, ClusterOptions};
-use crate::base::text::escape;
-use crate::base::units::{age_text, show_bytes};
-use crate::client::{Cluster, TopicStatus};
-use crate::ops::health::lists::{topic_idle, topics_json};
 use crate::terminal::exit::{Failure, Outcome};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output;

@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
+use tercet_client::{ArchiveState, Cluster, Error, Read, ReadFrom, StartAt, TopicStatus};
+use tercet_core::base::ids::Offset;
+use tercet_core::base::text::shown;
+use tercet_core::base::units::{counted, utc_text};
+use tercet_core::entry::{ArchivedTopics, KeepRule, Span, TopicRow};
+use tercet_ops::erase::visit_events;
 
 use super::shared::{list_names, to_time};
-use crate::base::ids::Offset;
-use crate::base::text::shown;
-use crate::base::units::{counted, utc_text};
-use crate::client::{ArchiveState, Cluster, Error, Read, ReadFrom, StartAt, TopicStatus};
-use crate::entry::{ArchivedTopics, KeepRule, Span, TopicRow};
-use crate::ops::erase::visit_events;
 
 /// The events that a change deletes or gives up, counted by topic.
 #[derive(Default)]

@@ -13,10 +13,9 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, TrustAnchor, UnixTime};
 use sha2::{Digest, Sha256};
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::tls::{ANY_NODE, node_name};
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted_cert};
-
-use crate::base::ids::NodeId;
-use crate::base::tls::{ANY_NODE, node_name};
 
 pub const DAY: Duration = Duration::from_secs(86_400);
 const CA_DAYS: u32 = 30 * 365;

@@ -16,8 +16,9 @@ use rcgen::KeyPair;
 
 use self::issue::{Certificate, create_ca, create_key, is_complete, issue};
 pub use self::issue::{DAY, Holder};
+use tercet_core::base::tls::separate_sections;
+
 use crate::args::node::explain_bad_dir_name;
-use crate::base::tls::separate_sections;
 use crate::terminal::exit::Failure;
 use crate::terminal::output;
 
@@ -46,7 +47,7 @@ pub fn create(
     if let Some(mistake) = explain_bad_dir_name(dir) {
         return Err(Failure::usage(mistake));
     }
-    crate::base::files::create_dir_durably(dir)
+    tercet_core::base::files::create_dir_durably(dir)
         .map_err(|error| Failure::usage(format!("cannot create {}: {error}", dir.display())))?;
     let _lock = lock(dir);
 

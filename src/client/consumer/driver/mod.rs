@@ -11,18 +11,19 @@ use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::Offset;
+use tercet_core::protocol::client::ConsumerOpened;
+
 use super::engine::{Deadline, Engine, Followed};
 use super::leader_queue::LeaderQueue;
 use super::pending::{PendingPosition, describe_early_end};
 use super::readers::Readers;
 use super::standby::Standby;
 use super::worker::Worker;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::Offset;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::error::warn::warn;
-use crate::protocol::client::ConsumerOpened;
 use crate::requests::single::{Pending, Requester};
 
 /// After this long without a turn, the leader may have seen 3 s of silence, because the last heartbeat can be a second older.

@@ -11,12 +11,13 @@
 
 use std::time::Duration;
 
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{Passing, partitions_in};
+
 use super::{Driver, Mode, PassingQuestion};
 use crate::admin::archive::Reader;
-use crate::base::ids::Offset;
 use crate::consumer::engine::Deadline;
 use crate::consumer::readers::{Found, Readers};
-use crate::entry::{Passing, partitions_in};
 use crate::error::Error;
 use crate::requests::single::{Pending, Requester};
 

@@ -9,10 +9,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_core::entry::PARTITIONS;
+
 use super::Driver;
 use crate::consumer::readers::Readers;
 use crate::consumer::standby::Standby;
-use crate::entry::PARTITIONS;
 use crate::error::Error;
 use crate::requests::queue::TURN_MAX;
 use crate::requests::single::Requester;

@@ -7,17 +7,18 @@
 
 use std::time::Duration;
 
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::partitions_in;
+use tercet_core::protocol::client::Suspects;
+
 use super::{Deadline, Engine, Takeover};
-use crate::base::ids::Offset;
 use crate::consumer::advances::Advances;
 use crate::consumer::outputs::{Outputs, is_dead_letter_topic};
 use crate::consumer::partitions::{Failure, Progress};
 use crate::consumer::readers::Found;
 use crate::consumer::retry_policy::Attempts;
-use crate::entry::partitions_in;
 use crate::error::Error;
 use crate::error::warn::warn;
-use crate::protocol::client::Suspects;
 use crate::subscriber::{KeptEvent, StoredEvent};
 use crate::system::ns;
 use crate::table::{Opening, PlaceInAttempt};

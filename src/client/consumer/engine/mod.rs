@@ -16,17 +16,18 @@ use std::sync::Arc;
 
 use self::attempt::Held;
 pub(super) use self::attempt::{Admission, Cause, Size, Verdict};
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::partitions_in;
+use tercet_core::protocol::client::{ConsumerOpened, Suspects};
+
 use super::outputs::Outputs;
 use super::partitions::{Partitions, Progress, State};
 use super::reports::Reports;
 use super::requests::ConsumerRequests;
 use super::retry_policy::{Policy, Search};
 use super::worker::{ChangeCounts, Worker};
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::Offset;
-use crate::entry::partitions_in;
 use crate::error::warn::warn;
-use crate::protocol::client::{ConsumerOpened, Suspects};
 use crate::requests::queue::Requests;
 use crate::table::State as Rows;
 

@@ -1,14 +1,15 @@
 //! The engine without a cluster: which requests follow from attempts and from the ends of programs.
 
+use tercet_core::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use tercet_core::entry::Replay;
+use tercet_core::protocol::client::{ConsumerOpened, Suspects};
+
 use super::{Admission, Cause, Engine, Size, Verdict};
-use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::cluster::Cluster;
 use crate::consumer::outputs::Outputs;
 use crate::consumer::partitions::{FRONT, Progress, State};
 use crate::consumer::readers::Found;
 use crate::consumer::worker::Worker;
-use crate::entry::Replay;
-use crate::protocol::client::{ConsumerOpened, Suspects};
 
 const SINGLE: Size = Size { events_max: 1, wait: None };
 const BACKLOG_END: u64 = 5000;

@@ -1,8 +1,8 @@
 //! The only consumer of the fake cluster.
 
-use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::entry::EventView;
-use crate::protocol::client::{
+use tercet_core::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use tercet_core::entry::EventView;
+use tercet_core::protocol::client::{
     Advance, AdvanceOutcome, ClientMessage, ConsumerBinding, ConsumerDetails, ConsumerOpened, Opening,
     RequestErrorCode, ServerMessage, Suspects, Waiting,
 };

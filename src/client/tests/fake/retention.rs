@@ -1,9 +1,9 @@
 //! What the fake cluster says about deleted events. It has no archive, so no event before the log's start is stored.
 
-use crate::base::ids::Offset;
-use crate::entry::{Passing, Stored};
-use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, StoredAnswer};
-use crate::protocol::client::ServerMessage;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{Passing, Stored};
+use tercet_core::protocol::archive::{ArchiveAnswer, ArchiveQuestion, StoredAnswer};
+use tercet_core::protocol::client::ServerMessage;
 
 pub(super) fn answer(log_start: Offset, question: &ArchiveQuestion<'_>) -> ArchiveAnswer {
     match *question {

@@ -15,6 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tercet_client::{Cluster, Error, PositionStore};
+use tercet_core::base::checksum::hash64;
 
 use super::allowed::AllowedTopics;
 use super::counts::KnownCounts;
@@ -24,8 +26,6 @@ use super::facts::KnownFacts;
 use super::known_ends::KnownEnds;
 use super::reset_guard::ResetGuard;
 use super::warnings::warn;
-use crate::base::checksum::hash64;
-use crate::client::{Cluster, Error, PositionStore};
 use crate::kafka::wire::{Code, Partition};
 
 /// How long a batch can wait for its commit.

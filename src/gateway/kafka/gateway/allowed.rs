@@ -5,8 +5,7 @@
 use std::collections::HashSet;
 
 use parking_lot::Mutex;
-
-use crate::client::Cluster;
+use tercet_client::Cluster;
 
 const ALLOWED_MAX: usize = 100_000;
 

@@ -7,10 +7,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use tercet_core::base::address::Address;
+use tercet_core::base::checksum::{crc32, hash64};
 
 use super::{BadOptions, Options};
-use crate::base::address::Address;
-use crate::base::checksum::{crc32, hash64};
 use crate::kafka::wire::response::Broker;
 use crate::kafka::wire::{Code, Refusal};
 

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use tercet_client::Cluster;
+use tercet_core::base::text::shown;
 
 use super::account::Account;
 use super::brokers::Brokers;
 use super::group::{Group, GroupSize};
 use super::positions::{GroupName, Positions};
 use super::warnings::warn;
-use crate::base::text::shown;
-use crate::client::Cluster;
 use crate::kafka::wire::response::{GroupDescription, Joined, Member};
 use crate::kafka::wire::{Caller, Code, Join};
 

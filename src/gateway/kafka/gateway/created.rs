@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tercet_client::{Cluster, Error, Row, Table};
+use tercet_core::base::text::shown;
 
-use crate::base::text::shown;
-use crate::client::{Cluster, Error, Row, Table};
 use crate::kafka::wire::{PARTITIONS_MAX, is_valid_topic};
 
 /// Kafka allows no topic with this name, so Kafka clients don't see the table.

@@ -9,12 +9,13 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
+use tercet_client::{Change, Cluster, Error, Row, StartAt};
+use tercet_core::base::text::shown;
+
 use super::warnings::warn;
-use crate::base::text::shown;
-use crate::client::{Change, Cluster, Error, Row, StartAt};
 
 /// Kafka allows no topic with this name, so Kafka clients don't see the table. The value of a row is the start as a decimal number.
-pub const TABLE: &str = crate::entry::DELETED_TOPICS_TABLE;
+pub const TABLE: &str = tercet_core::entry::DELETED_TOPICS_TABLE;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Deletion {

@@ -17,15 +17,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use tercet_client::{Cluster, Error, Read, ReadFrom, StartAt, TopicCounter};
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::Span;
 
 use super::allowed::AllowedTopics;
 use super::deletions::{self, Changes, Deletions};
 use super::reset_guard::ResetGuard;
 use super::warnings::warn;
 use super::watermarks::{ArchiveCount, HighWatermarks};
-use crate::base::ids::Offset;
-use crate::client::{Cluster, Error, Read, ReadFrom, StartAt, TopicCounter};
-use crate::entry::Span;
 
 /// Fetches update the table at most this often.
 pub const UPDATE_INTERVAL: Duration = Duration::from_millis(100);

@@ -11,10 +11,9 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::ClusterId;
-use crate::client::{Cluster, Error, NodeStatus};
+use tercet_client::{Cluster, Error, NodeStatus};
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::ClusterId;
 
 /// A status waits this long for a node that hangs.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -14,6 +14,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tercet_client::{Cluster, Error, Read, ReadFrom, StartAt};
+use tercet_core::entry::Passing;
 
 use super::Gateway;
 use super::account::{Account, Needs, Scans, TIMEOUT, unless_refused};
@@ -21,8 +23,6 @@ use super::created::{Created, has_no_conflict};
 use super::facts::SETTINGS_AGE_MAX;
 use super::known_ends::PartitionEnds;
 use super::partitions::Router;
-use crate::client::{Cluster, Error, Read, ReadFrom, StartAt};
-use crate::entry::Passing;
 use crate::kafka::wire::{Code, PartitionId, Refusal};
 
 /// Kafka allows no topic with this name, so Kafka clients don't see the table.
@@ -220,8 +220,9 @@ fn scan_topic(account: &Account, topic: &str, created: &Created, end: u64) -> Re
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::prng::Prng;
+
     use super::{Created, GAPS_MAX, Gaps};
-    use crate::base::prng::Prng;
 
     fn created(partitions: i32) -> Created {
         Created::new([].into(), partitions)

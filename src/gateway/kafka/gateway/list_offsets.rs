@@ -7,14 +7,15 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use tercet_client::{Error, Read, ReadFrom, Reading, StartAt};
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::Offset;
+use tercet_core::base::text::shown;
+use tercet_core::entry::{Passing, Stored};
+
 use super::account::{Account, TIMEOUT, read_error};
 use super::partitions::Router;
 use super::warnings::warn;
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::Offset;
-use crate::base::text::shown;
-use crate::client::{Error, Read, ReadFrom, Reading, StartAt};
-use crate::entry::{Passing, Stored};
 use crate::kafka::wire::response::Found;
 use crate::kafka::wire::{Code, Partition};
 

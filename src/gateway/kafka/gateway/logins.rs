@@ -16,15 +16,15 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
+use tercet_client::Cluster;
+use tercet_core::base::files::read_regular_file;
+use tercet_core::base::text::shown;
+use tercet_core::net::CredentialFiles;
 
 use super::BadOptions;
 use super::account::Account;
 use super::reset_guard::ResetGuard;
 use super::warnings::warn;
-use crate::base::files::read_regular_file;
-use crate::base::text::shown;
-use crate::client::Cluster;
-use crate::net::CredentialFiles;
 
 const KEYS: [&str; 4] = ["password", "tls_cert", "tls_key", "tls_ca"];
 

@@ -62,10 +62,11 @@ pub use self::server::{Ports, serve};
 #[cfg(feature = "internals")]
 pub use self::session::Session;
 pub use self::topics::{disown_rule, read_wanted_ages};
-use crate::base::address::Address;
+use tercet_client::Cluster;
+use tercet_core::base::address::Address;
+use tercet_ops::pool::Pool;
+
 use crate::budget::Budget;
-use crate::client::Cluster;
-use crate::ops::pool::Pool;
 
 const REQUESTS_BYTES: usize = 64 << 20;
 const EXPANDED_BYTES: usize = 32 << 20;

@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
+use tercet_client::{Error, PositionStore};
+use tercet_core::base::text::shown;
 
 use super::account::{Account, TIMEOUT, group_error};
 use super::coordinator::{ActiveGroup, SharedPositions};
@@ -22,8 +24,6 @@ use super::pauses::CLIENT_TIMEOUT_MIN;
 use super::positions::{GroupName, Positions};
 use super::warnings::warn;
 use super::{Gateway, topics};
-use crate::base::text::shown;
-use crate::client::{Error, PositionStore};
 use crate::kafka::wire::response::{GroupDescription, GroupOffsets, ListedGroup};
 use crate::kafka::wire::{Caller, Code, Partition, PartitionId, Refusal};
 

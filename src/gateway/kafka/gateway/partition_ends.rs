@@ -8,11 +8,12 @@
 
 use std::sync::Arc;
 
+use tercet_client::Error;
+
 use super::account::{Account, TIMEOUT, unless_refused};
 use super::gaps::Gaps;
 use super::known_ends::PartitionEnds;
 use super::partitions::Router;
-use crate::client::Error;
 
 /// The last record is usually near the topic's end, so the search begins with this many offsets.
 const FIRST_STEP: u64 = 1024;

@@ -6,9 +6,10 @@
 //! The count is in the topic's row (`created.rs`). Reading it for each request would be slow. But a count only rises while its topic exists,
 //! so a remembered one is a lower bound, and the row is needed only for a higher partition. This file writes nothing to the cluster.
 
+use tercet_client::{Error, StoredEvent, Subscriber};
+
 use super::account::{Account, Needs};
 use super::created::Created;
-use crate::client::{Error, StoredEvent, Subscriber};
 use crate::kafka::wire::{Partition, filter_partitions, find_partition};
 
 impl Account {

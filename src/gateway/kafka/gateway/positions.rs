@@ -16,12 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
+use tercet_client::{ConsumerStatus, Error, OpenedConsumer, PositionChange, PositionStore};
+
 use super::account::Account;
 use super::deletions::Deletions;
 use super::ends::Ends;
 use super::gaps::is_gap;
 use super::warnings::bad_answer;
-use crate::client::{ConsumerStatus, Error, OpenedConsumer, PositionChange, PositionStore};
 use crate::kafka::wire::{Code, PartitionId};
 
 /// Longest name of a consumer.
@@ -289,8 +290,9 @@ impl Positions {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::entry::validate_topic;
+
     use super::{Code, GroupName, PartitionId};
-    use crate::entry::validate_topic;
 
     fn partition(topic: &str, index: i32) -> PartitionId {
         PartitionId { topic: topic.to_owned(), index }

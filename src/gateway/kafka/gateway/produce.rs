@@ -15,19 +15,20 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tercet_client::{Client, Error};
+use tercet_core::base::text::shown;
+use tercet_ops::pool::Permit;
+
 use super::account::{Account, TIMEOUT};
 use super::producers::{Producer, ProducerKey, with_event};
 use super::repeats::KnownSequences;
 use super::warnings::{bad_answer, warn};
 use super::{Gateway, count, topics};
-use crate::base::text::shown;
 use crate::budget::Share;
-use crate::client::{Client, Error};
 use crate::kafka::wire::response::Produced;
 use crate::kafka::wire::{
     Batch, Code, Partition, PartitionId, Produce, ProducerStamp, REQUEST_BYTES_MAX, Records, Refusal, Writer,
 };
-use crate::ops::pool::Permit;
 
 /// This number of requests of a connection can wait for their commit.
 const PENDING_MAX: usize = 64;

@@ -15,17 +15,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tercet_client::{Cluster, Error, Event, Producer as ProducerRow, Publisher};
+use tercet_core::base::checksum::hash64;
+use tercet_core::base::limits::PRODUCER_NAME_BYTES_MAX;
+use tercet_ops::pool::Pool;
 
 use super::account::Account;
 use super::facts::SETTINGS_AGE_MAX;
 use super::recent_batches::{ClosedProducers, Recent};
 use super::warnings::warn;
 use super::{Gateway, count};
-use crate::base::checksum::hash64;
-use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
-use crate::client::{Cluster, Error, Event, Producer as ProducerRow, Publisher};
 use crate::kafka::wire::{Code, PARTITIONS_MAX, PartitionId, ProducerStamp, Record, Refusal};
-use crate::ops::pool::Pool;
 
 /// After this many, Kafka's sequences begin at 0 again.
 const SEQUENCES: u64 = 1 << 31;
@@ -404,11 +404,12 @@ fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::prng::Prng;
+    use tercet_core::entry::validate_name;
+
     use super::{
         Code, Known, ProducerStamp, SEQUENCES, Start, choose, is_of_topic, shorten, unwrap_sequence,
     };
-    use crate::base::prng::Prng;
-    use crate::entry::validate_name;
 
     #[test]
     fn sequences_pass_the_wrap() {

@@ -121,8 +121,9 @@ pub enum Difference {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::clock::NS_PER_MS;
+
     use super::{Arc, Difference, Recent, Records};
-    use crate::base::clock::NS_PER_MS;
     use crate::kafka::wire::{Batch, BatchWriter, REQUEST_BYTES_MAX, Record};
 
     fn encode(value: &[u8], time_ms: u64) -> Vec<u8> {

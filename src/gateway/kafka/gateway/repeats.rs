@@ -11,12 +11,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use tercet_client::{Cluster, Error, StartAt, StoredEvent};
+
 use super::account::{Account, Needs, unless_refused};
 use super::producers::{Producer, with_event};
 use super::recent_batches::Difference;
 use super::warnings::warn;
 use super::{Gateway, count};
-use crate::client::{Cluster, Error, StartAt, StoredEvent};
 use crate::kafka::wire::{Record, Records};
 
 /// The longest search for the stored records.

@@ -6,8 +6,8 @@
 
 use std::sync::OnceLock;
 
-use crate::base::ids::ClusterId;
-use crate::client::Error;
+use tercet_client::Error;
+use tercet_core::base::ids::ClusterId;
 
 /// The cluster that this gateway has seen. All logins share it.
 pub struct ResetGuard {

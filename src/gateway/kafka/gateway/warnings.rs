@@ -7,8 +7,7 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-
-use crate::client::Error;
+use tercet_client::Error;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of different warnings in one interval.

@@ -14,12 +14,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_client::{CountedPart, Error};
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::text::shown;
+use tercet_core::entry::{ArchiveRules, NEVER, Span};
+
 use super::deletions::{self, Deletions};
 use super::warnings::{bad_answer, warn};
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::text::shown;
-use crate::client::{CountedPart, Error};
-use crate::entry::{ArchiveRules, NEVER, Span};
 use crate::kafka::wire::is_valid_topic;
 
 /// Beyond this number of topics, the table gets only those that clients ask for.

@@ -31,5 +31,5 @@ pub fn is_valid_topic(topic: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     (1..=249).contains(&topic.len())
         && topic.bytes().all(is_allowed)
-        && !topic.starts_with(crate::entry::LATER_PREFIX)
+        && !topic.starts_with(tercet_core::entry::LATER_PREFIX)
 }

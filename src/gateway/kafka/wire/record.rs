@@ -7,11 +7,12 @@
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
+use tercet_core::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX, EVENT_BODY_BYTES_MAX};
+use tercet_core::entry::{AttributeFilter, validate_name};
+
 use super::PARTITIONS_MAX;
 use super::api::{Code, Refusal};
 use super::fields::{Malformed, Reader, put_varint, varint_bytes};
-use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX, EVENT_BODY_BYTES_MAX};
-use crate::entry::{AttributeFilter, validate_name};
 
 const KEY: &str = "key";
 const PARTITION: &str = "kafka.partition";
@@ -20,7 +21,7 @@ const NULL_HEADER: &str = "kafka.null.";
 const RENAMED_HEADER: &str = "kafka.header.";
 /// An attribute needs these bytes besides its name and value.
 const ATTRIBUTE_FIXED_BYTES: usize = 3;
-const NS_PER_MS: u64 = crate::base::clock::NS_PER_MS;
+const NS_PER_MS: u64 = tercet_core::base::clock::NS_PER_MS;
 
 /// The number of each partition, as a text that attributes can borrow.
 static PARTITION_TEXTS: LazyLock<Vec<String>> =

@@ -4,6 +4,8 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::{Strategy, any};
 use proptest::sample::select;
+use tercet_core::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX};
+use tercet_core::entry::ID_ATTRIBUTE;
 
 use super::compression::decompress;
 use super::fields::{ITEMS_MAX, put_varint, varint_bytes};
@@ -11,8 +13,6 @@ use super::{
     Api, Batch, BatchWriter, Code, Header, Malformed, REQUEST_BYTES_MAX, Reader, Record, Request,
     RequestError, Writer, response,
 };
-use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX};
-use crate::entry::ID_ATTRIBUTE;
 use crate::seeded::seeded;
 
 fn encode(record: &Record<'_>) -> Vec<u8> {

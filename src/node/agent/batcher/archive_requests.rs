@@ -3,16 +3,18 @@
 //! A new leader may not have applied the latest rules, so it answers only after it has committed an entry. Any node answers for the topics
 //! and events in its own files.
 
+use std::sync::Arc;
+
+use tercet_core::entry::{Passing, TopicFilter};
+use tercet_core::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
+use tercet_core::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
+
 use super::Batcher;
 use super::context::Refusal;
 use super::members::ConfigurationChange;
 use super::retention::{Handled, Readers, describe_permissions};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
-use crate::entry::{Passing, TopicFilter};
-use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
-use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
-use std::sync::Arc;
 
 impl Batcher {
     pub(super) const fn readers(&self) -> Readers<'_> {

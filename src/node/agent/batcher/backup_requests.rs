@@ -3,14 +3,15 @@
 //! The client requests one piece after the other. It gets only committed entries, which the reader fetches from the files. A request for
 //! the checkpoint can start the encoder (`checkpoint/encode.rs`). The result stays in `backup_checkpoint`, so that all its pieces belong together.
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::Entry;
+use tercet_core::protocol::client::{COPY_BYTES_MAX, CopyKind, RequestErrorCode, ServerMessage};
+use tercet_core::protocol::frame::Protocol;
+
 use super::Batcher;
 use crate::agent::repair::clip_answer;
 use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, ReplyTo};
-use crate::base::ids::LogIndex;
-use crate::entry::Entry;
 use crate::log::ReadError;
-use crate::protocol::client::{COPY_BYTES_MAX, CopyKind, RequestErrorCode, ServerMessage};
-use crate::protocol::frame::Protocol;
 
 impl Batcher {
     pub(super) fn copy(&mut self, reply_to: ReplyTo, protocol: Protocol, what: CopyKind, from: u64) {

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use tercet_core::protocol::client::AckRun;
+
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::commands::ConnectionId;
 use crate::agent::rings::ring::RingSender;
 use crate::agent::service::AckedCalls;
-use crate::protocol::client::AckRun;
 
 #[derive(Default)]
 pub struct Callers {

@@ -9,11 +9,12 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{Entry, EntryKind, consumer_of};
+
 use super::Batcher;
 use super::service::Services;
 use crate::agent::rings::DeliveryNotice;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EntryKind, consumer_of};
 
 impl Batcher {
     /// Applies everything up to `commit`. Where an entry cannot be applied, the node stops and sends nothing more.

@@ -4,6 +4,10 @@
 //! A part can't borrow the whole batcher, because it is one of its fields. So the state that all parts share is here. Replies and
 //! commands for the log writer must not be lost: if their ring is full, they wait in a backlog.
 
+use tercet_core::base::ids::{NodeId, Term};
+use tercet_core::metrics::Counters;
+use tercet_core::protocol::client::{Leader, RequestErrorCode, ServerMessage};
+
 use super::callers::Callers;
 use super::log_tail::LogTail;
 use super::settings::BatcherSettings;
@@ -12,9 +16,6 @@ use crate::agent::rings::BatcherRings;
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, LogCommand, ReplyTo};
 use crate::agent::rings::control::{Control, Fatal};
-use crate::base::ids::{NodeId, Term};
-use crate::metrics::Counters;
-use crate::protocol::client::{Leader, RequestErrorCode, ServerMessage};
 use crate::protocol::peer::DiskSpace;
 use crate::raft::Raft;
 

@@ -5,10 +5,11 @@
 //! the Raft core would then overwrite entries silently. So each message is checked before the core gets it. The signs are two leaders in
 //! one term, two entries with one index and term, and a leader that lacks a committed entry.
 
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId};
+use tercet_core::entry::{Durability, Entry};
+
 use super::Batcher;
 use crate::agent::rings::commands::PeerMessageBody;
-use crate::base::ids::{EntryId, LogIndex, NodeId};
-use crate::entry::{Durability, Entry};
 use crate::raft::Message;
 
 /// Whether only a leader sends this kind of message.

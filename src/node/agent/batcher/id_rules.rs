@@ -2,16 +2,17 @@
 
 use std::borrow::Cow;
 
+use tercet_core::base::limits::IDS_MAX;
+use tercet_core::entry::Configuration;
+use tercet_core::protocol::client::{
+    ID_TOPICS_MAX, IdRuleRow, IdTopicRow, IdsChange, IdsReply, RequestErrorCode, ServerMessage,
+};
+
 use super::Batcher;
 use super::context::Refusal;
 use super::members::ConfigurationChange;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
-use crate::base::limits::IDS_MAX;
-use crate::entry::Configuration;
-use crate::protocol::client::{
-    ID_TOPICS_MAX, IdRuleRow, IdTopicRow, IdsChange, IdsReply, RequestErrorCode, ServerMessage,
-};
 
 /// The configuration with the change.
 fn change_configuration(

@@ -9,12 +9,13 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Offset};
+use tercet_core::entry::{Configuration, LogBase, LogStart, WholeConfiguration};
+
 use super::Batcher;
 use super::log_tail::LogPosition;
 use super::members::Configurations;
 use crate::agent::rings::commands::{Installation, LogCommand};
-use crate::base::ids::{EntryId, LogIndex, NodeId, Offset};
-use crate::entry::{Configuration, LogBase, LogStart, WholeConfiguration};
 use crate::log::{Checkpoint, CheckpointRequest, ReplacedLog};
 use crate::protocol::peer::CheckpointChunk;
 use crate::raft::{InForce, MembershipLog, TermRuns};

@@ -6,6 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::{NodeId, Term};
+use tercet_core::protocol::client::{ServerMessage, TransferOutcome};
+
 use super::Batcher;
 use super::election::leader_watch::{LossCause, NO_LEADER_AFTER_NS};
 use super::election::raft_timeouts::Patience;
@@ -14,9 +18,6 @@ use super::peers::Peer;
 use super::service::Services;
 use crate::agent::rings::DeliveryNotice;
 use crate::agent::rings::commands::{BatcherReply, DialError, ReplyTo};
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::{NodeId, Term};
-use crate::protocol::client::{ServerMessage, TransferOutcome};
 use crate::raft::{Message, Progress, Role};
 
 /// Clients learn only the result of an election that ends within this time. A message to each of them would delay the votes.

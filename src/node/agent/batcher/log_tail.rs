@@ -9,10 +9,11 @@
 //! The Raft core knows only indexes and terms, and the batcher must not wait for a file. So [`LogTail`] keeps each entry until it is both
 //! applied and written. It also gives the next entry its offset, chain value and times. It does no I/O.
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{EntryId, LogIndex, Offset};
+use tercet_core::entry::{Entry, LogBase, SealContext};
+
 use super::recent_chains::RecentChains;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{EntryId, LogIndex, Offset};
-use crate::entry::{Entry, LogBase, SealContext};
 use crate::log::HotTail;
 
 /// If the wall clock is more than this behind the last entry's time, that time counts as wrong, and the next entry uses the clock.
@@ -282,10 +283,11 @@ impl LogTail {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{EntryId, LogIndex, Offset, Term};
+    use tercet_core::entry::{LogBase, encode_noop};
+
     use super::{LogPosition, LogTail};
     use crate::agent::batcher::RecentChains;
-    use crate::base::ids::{EntryId, LogIndex, Offset, Term};
-    use crate::entry::{LogBase, encode_noop};
 
     const NOW_NS: u64 = 1_000;
 

@@ -12,13 +12,16 @@
 
 use std::fmt::Display;
 
+use tercet_core::base::ids::{LogIndex, NodeId};
+use tercet_core::entry::{Configuration, MemberAddresses};
+use tercet_core::protocol::client::{
+    ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode, ServerMessage,
+};
+
 use super::Batcher;
 use super::members::{ConfigurationChange, NextConfiguration};
 use super::publishing::WaitingRequest;
 use crate::agent::rings::commands::ReplyTo;
-use crate::base::ids::{LogIndex, NodeId};
-use crate::entry::{Configuration, MemberAddresses};
-use crate::protocol::client::{ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode, ServerMessage};
 
 impl Batcher {
     /// Raises the cluster version, or names the incarnation of a standby node, once that is possible. A leader checks this in

@@ -71,6 +71,11 @@ pub use crate::protocol::peer::RetentionSettings;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
+use tercet_core::base::net::Readiness;
+use tercet_core::entry::Durability;
+
 use self::checkpoint::receive::CheckpointReceiver;
 use self::checkpoint::schedule::CheckpointSchedule;
 use self::context::Context;
@@ -91,10 +96,6 @@ use self::status::stages::FlushClock;
 use self::time_requests::WindowEnd;
 use super::Agent;
 use super::rings::commands::LogEvent;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
-use crate::base::net::Readiness;
-use crate::entry::Durability;
 use crate::raft::Raft;
 use crate::stream::Producers;
 

@@ -4,10 +4,11 @@
 //! messages, commits, and confirmed reads. This file passes them to the other parts and agents, in that order. The order matters: for
 //! example, an entry must be appended before it can be applied.
 
+use tercet_core::base::ids::{LogIndex, NodeId};
+use tercet_core::entry::{Entry, EntryKind};
+
 use super::Batcher;
 use crate::agent::rings::commands::LogCommand;
-use crate::base::ids::{LogIndex, NodeId};
-use crate::entry::{Entry, EntryKind};
 use crate::protocol::peer::Report;
 use crate::raft::{FinishedRead, HardStateWrite, LogOp, Message, Role};
 

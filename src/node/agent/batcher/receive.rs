@@ -6,15 +6,16 @@
 //! The core's decisions are carried out at once (`ready.rs`), so a message can change the hard state and the log, and apply entries. A
 //! divergence stops the node. The reader's entries also answer requests for a backup, a time or a repair.
 
+use tercet_core::base::ids::{Incarnation, NodeId};
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::Member;
+
 use super::Batcher;
 use super::divergence::is_from_leader;
 use super::service::{Services, kind_of};
 use crate::agent::rings::commands::{
     CatchUpPurpose, CatchUpReply, ConductorRequest, LinkState, PeerMessage, PeerMessageBody,
 };
-use crate::base::ids::{Incarnation, NodeId};
-use crate::base::service::ServiceKind;
-use crate::entry::Member;
 use crate::protocol::peer::Report;
 use crate::raft::Message;
 

@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::ids::LogIndex;
+use tercet_core::base::ids::LogIndex;
 
 /// Values to keep. A leader never goes back further than its window before the follower's last or committed entry.
 const KEPT_MAX: usize = 8192;
@@ -58,8 +58,9 @@ impl RecentChains {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::LogIndex;
+
     use super::{KEPT_MAX, RecentChains};
-    use crate::base::ids::LogIndex;
 
     #[test]
     fn newest_chain_values_are_kept() {

@@ -4,11 +4,12 @@
 //! absent, damaged or trimmed, or the node is unsure. This file queues the reads and the answers, and sets the peer's
 //! `is_reading_for_repair`. It never changes the log.
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::Entry;
+
 use super::Batcher;
 use crate::agent::repair::{ANSWER_BYTES, clip_answer};
 use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, SenderCommand};
-use crate::base::ids::LogIndex;
-use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::protocol::peer::{CopyState, RepairMessage};
 

@@ -2,16 +2,19 @@
 
 use std::borrow::Cow;
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::base::service::ServiceKind;
+use tercet_core::metrics::ConsumerGauges;
+use tercet_core::protocol::client::{
+    CONSUMERS_PAGE_MAX, RequestErrorCode, SEARCHED_MAX, ServerMessage, Waiting,
+};
+
 use super::Batcher;
 use super::status::Status;
 use super::status::gauges::read_disk_space;
 use super::status::lag::View;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo, WaitingSearch};
-use crate::base::ids::LogIndex;
-use crate::base::service::ServiceKind;
-use crate::metrics::ConsumerGauges;
-use crate::protocol::client::{CONSUMERS_PAGE_MAX, RequestErrorCode, SEARCHED_MAX, ServerMessage, Waiting};
 use crate::protocol::peer::{Report, StandbyReport};
 use crate::raft::Message;
 use crate::stream::KnownProducer;

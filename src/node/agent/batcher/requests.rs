@@ -8,20 +8,21 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::Offset;
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::OpenProducer;
+use tercet_core::protocol::client::{
+    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, PublishErrorCode, RequestErrorCode,
+    ServerMessage, StatusReply,
+};
+use tercet_core::protocol::frame::{Frame, Protocol};
+
 use super::context::Refusal;
 use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, PublishFrame, ReplyTo};
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::Offset;
-use crate::base::service::ServiceKind;
-use crate::entry::OpenProducer;
-use crate::protocol::client::{
-    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, PublishErrorCode, RequestErrorCode,
-    ServerMessage, StatusReply,
-};
-use crate::protocol::frame::{Frame, Protocol};
 use crate::raft::{ProgressState, Role};
 
 /// The messages that a node still accepts while it refuses requests, because it may run on a copy of its data directory.

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::{NodeId, Offset};
+use tercet_core::entry::{ArchiveRules, Configuration, Erasure, NEVER, Span, encode_noop, encode_trim};
+use tercet_core::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece};
+
 use super::Batcher;
 use super::context::Context;
 use super::members::Members;
@@ -9,10 +13,7 @@ use super::peers::{Peer, Peers};
 use super::retention::{Action, Facts, LocalState, PeerFacts, ReceivedList, Retention, VoterLink};
 use crate::agent::rings::commands::{ArchiveAsker, ArchiveEvent, ArchiveQuery, ArchiveTask, LogCommand};
 use crate::archive::changes::Place;
-use crate::base::ids::{NodeId, Offset};
-use crate::entry::{ArchiveRules, Configuration, Erasure, NEVER, Span, encode_noop, encode_trim};
 use crate::log::{DiskErrorKind, Purged};
-use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece};
 use crate::protocol::peer::Report;
 use crate::stream::Producers;
 

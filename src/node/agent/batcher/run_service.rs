@@ -7,6 +7,11 @@
 //! `run_service` also lends `Publishing` and `Peers` to `service/`. So a turn can append outputs and parts of snapshots, send parts and
 //! reports to peers, and answer queries.
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::{LogIndex, NodeId, Offset};
+use tercet_core::base::service::ServiceKind::{self, Program, Tables};
+use tercet_core::protocol::client::{CompareOutcome, CompareRequest, PublishErrorCode, ServerMessage};
+
 use super::Batcher;
 use super::callers::Callers;
 use super::context::Refusal;
@@ -14,10 +19,6 @@ use super::retention::ServiceNeeds;
 use super::service::{LogClaim, NotCompared, Services, View, service_start};
 use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{LocalParts, Question};
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::base::service::ServiceKind::{self, Program, Tables};
-use crate::protocol::client::{CompareOutcome, CompareRequest, PublishErrorCode, ServerMessage};
 use crate::protocol::peer::ServiceReport;
 
 impl Batcher {

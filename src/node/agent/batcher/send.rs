@@ -8,10 +8,11 @@
 //!
 //! The *slack* is the part of the log that retention keeps beyond its limits, for readers that are behind. The first attempt includes it.
 
+use tercet_core::base::ids::EntryId;
+use tercet_core::entry::{LogBase, LogStart};
+
 use super::Batcher;
 use super::checkpoint::encode::CheckpointCopy;
-use crate::base::ids::EntryId;
-use crate::entry::{LogBase, LogStart};
 
 /// A peer gets only the state after this many attempts in which a trim removed entries that the peer had not fetched yet.
 const ATTEMPTS_MAX: u32 = 3;

@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::ids::{ClusterId, Incarnation, NodeId};
+use tercet_core::entry::{BatchLimits, MemberAddresses};
+
 use crate::agent::service::ServiceLimits;
 use crate::archive::ErasureLimits;
-use crate::base::ids::{ClusterId, Incarnation, NodeId};
-use crate::entry::{BatchLimits, MemberAddresses};
 use crate::protocol::peer::RetentionSettings;
 use crate::settings::ElectionSettings;
 

@@ -7,10 +7,11 @@
 //! before it takes any request, so each read that follows the acknowledgement sees the event. The service gets the entry at once,
 //! because a caller waits for its reply in place of the acknowledgement.
 
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::EntryKind;
+
 use super::Batcher;
 use crate::agent::rings::commands::{BatcherRequest, LogEvent};
-use crate::base::service::ServiceKind;
-use crate::entry::EntryKind;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Turn {

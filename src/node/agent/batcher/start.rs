@@ -9,6 +9,12 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::clock::Clock;
+use tercet_core::base::ids::Term;
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::{Configuration, Durability, Entry, LogStart, WholeConfiguration};
+use tercet_core::metrics::Counters;
+
 use super::checkpoint::schedule::CheckpointSchedule;
 use super::context::Context;
 use super::members::halt_core;
@@ -27,12 +33,7 @@ use crate::agent::counters::BatcherCounters;
 use crate::agent::rings::BatcherRings;
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::control::Control;
-use crate::base::clock::Clock;
-use crate::base::ids::Term;
-use crate::base::service::ServiceKind;
-use crate::entry::{Configuration, Durability, Entry, LogStart, WholeConfiguration};
 use crate::log::{DiskProgress, SegmentStart, StoredHardState};
-use crate::metrics::Counters;
 use crate::raft::{InForce, Raft, RaftConfig, Restored};
 use crate::stream::Producers;
 

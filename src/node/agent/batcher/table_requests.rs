@@ -7,20 +7,21 @@
 //! This file has no state of its own. It replies to clients, and queues questions for the tables. Through `publishing`, it appends rows
 //! whose conditions hold. Checking a row with a due time advances `cx.now_ns`.
 
+use tercet_core::base::ids::Offset;
+use tercet_core::base::limits::{EVENT_BYTES_MAX, ID_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, WRITES_MAX};
+use tercet_core::base::service::ServiceKind::Tables;
+use tercet_core::entry::{ID_ATTRIBUTE, check_key, checked_events, consumer_of, validate_topic};
+use tercet_core::protocol::client::{
+    Condition, EMPTY_PAGE, Owner, PublishErrorCode, QueryOutcome, ReadKind, ServerMessage, TableRead,
+    check_guarded, encode_list,
+};
+
 use super::context::Refusal;
 use super::publishing::Query;
 use super::{Batcher, Publishing};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{IdLengths, PublishFrame, ReplyTo, Rows};
 use crate::agent::service::Question;
-use crate::base::ids::Offset;
-use crate::base::limits::{EVENT_BYTES_MAX, ID_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, WRITES_MAX};
-use crate::base::service::ServiceKind::Tables;
-use crate::entry::{ID_ATTRIBUTE, check_key, checked_events, consumer_of, validate_topic};
-use crate::protocol::client::{
-    Condition, EMPTY_PAGE, Owner, PublishErrorCode, QueryOutcome, ReadKind, ServerMessage, TableRead,
-    check_guarded, encode_list,
-};
 use crate::tables::ClientRead;
 
 /// Checks the rules that only transactions have.

@@ -4,13 +4,14 @@
 //! it gets here. It would miss an event that is committed later with an earlier time. So before it answers, the leader commits an entry
 //! with at least that time, if necessary a no-op. Meanwhile the request waits in `window_ends`.
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{Entry, encode_noop};
+use tercet_core::protocol::client::{RequestErrorCode, ServerMessage};
+
 use super::Batcher;
 use super::log_tail::ReadableEnd;
 use crate::agent::rings::commands::{BatcherReply, CatchUpPurpose, CatchUpRequest, ReplyTo};
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, encode_noop};
 use crate::log::ReadError;
-use crate::protocol::client::{RequestErrorCode, ServerMessage};
 
 /// A client that asks where a time window ends, or for the offset at a time.
 pub struct WindowEnd {

@@ -14,16 +14,17 @@
 //! If an election loses that entry, the row still exists, and the next leader finds it. If the entry is committed, the row is gone.
 //! The tables can't write the delete themselves: they lag behind the log, so they could delete a lock that was just renewed.
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::service::ServiceKind::Tables;
+use tercet_core::entry::ClockTimes;
+use tercet_core::protocol::client::RequestErrorCode;
+
 use super::context::Refusal;
 use super::peers::PeerClock;
 use super::{Batcher, Peer};
 use crate::agent::rings::commands::{PublishFrame, Rows};
 use crate::agent::service::Question;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::NodeId;
-use crate::base::service::ServiceKind::Tables;
-use crate::entry::ClockTimes;
-use crate::protocol::client::RequestErrorCode;
 
 /// The answer takes up to one commit, so it also has the rows that can become due meanwhile.
 const LOOKAHEAD_NS: u64 = 10 * NS_PER_MS;

@@ -5,15 +5,16 @@
 //!
 //! `Incarnation(0)` in a configuration means that the log names no incarnation for that member yet.
 
+use tercet_core::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
+use tercet_core::base::limits::PREVIOUS_RELEASE;
+use tercet_core::base::tls::Certificate;
+use tercet_core::entry::Member;
+use tercet_core::protocol::client::{ClientHello, Purpose};
+use tercet_core::protocol::frame::{Protocol, RefuseCode, ReleaseGap, TEXT_BYTES_MAX, negotiate};
+
 use super::ConductorSettings;
 use crate::agent::batcher::{Pins, recovery_advice};
 use crate::agent::rings::commands::PeerIdentity;
-use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
-use crate::base::limits::PREVIOUS_RELEASE;
-use crate::base::tls::Certificate;
-use crate::entry::Member;
-use crate::protocol::client::{ClientHello, Purpose};
-use crate::protocol::frame::{Protocol, RefuseCode, ReleaseGap, TEXT_BYTES_MAX, negotiate};
 use crate::protocol::peer::{KnownPeer, PeerExpectation, PeerHello};
 
 /// Why a connection is refused. The other end gets both parts.

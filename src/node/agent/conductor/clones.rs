@@ -16,10 +16,11 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::StartId;
+
 use crate::agent::connections::access::PeerConnection;
 use crate::agent::rings::commands::PeerIdentity;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::StartId;
 use crate::log::Pin;
 
 /// A start that dials for this long while another start stays connected is a copy.

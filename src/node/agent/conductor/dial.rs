@@ -9,20 +9,21 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use tercet_core::base::address::Address;
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::net::Net;
+use tercet_core::base::prng::Prng;
+use tercet_core::base::tls::{TlsError, node_name};
+use tercet_core::net::{ADDRESS_CHECK_NS, Resolver, look_up};
+
 use super::clones::{OpenStream, Process, Replacements, Rivals, SecondSource, Source};
 use super::handshake::Handshake;
 use super::stage::Stage;
 use super::{Conductor, ConductorSettings, RecentWarnings};
 use crate::agent::connections::access::Access;
 use crate::agent::rings::commands::{ConductorRequest, DialError};
-use crate::base::address::Address;
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::NodeId;
-use crate::base::net::Net;
-use crate::base::prng::Prng;
-use crate::base::tls::{TlsError, node_name};
 use crate::log::{Hosts, KnownAddresses};
-use crate::net::{ADDRESS_CHECK_NS, Resolver, look_up};
 
 const BACKOFF_MIN_NS: u64 = 2 * NS_PER_MS;
 const BACKOFF_MAX_NS: u64 = 500 * NS_PER_MS;
@@ -435,9 +436,10 @@ impl<N: Net> Conductor<N> {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::NodeId;
+    use tercet_core::base::prng::Prng;
+
     use super::{BACKOFF_MAX_NS, Dial, OpenStream};
-    use crate::base::ids::NodeId;
-    use crate::base::prng::Prng;
     use crate::log::KnownAddresses;
 
     fn dial() -> Dial {

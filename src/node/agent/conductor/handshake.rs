@@ -9,6 +9,15 @@
 
 use std::io::{Error, ErrorKind};
 
+use tercet_core::base::ids::{Incarnation, NodeId};
+use tercet_core::base::limits::PREVIOUS_RELEASE;
+use tercet_core::base::net::{Net, NetStream, Readiness, Token};
+use tercet_core::base::tls::TlsError;
+use tercet_core::protocol::client::{ClientHelloReply, ClientMessage, Purpose, ServerMessage};
+use tercet_core::protocol::frame::{
+    HELLO_FRAME_BYTES_MAX, ProtocolError, ProtocolOffer, RefuseCode, negotiate, split_frame_within,
+};
+
 use super::checks::{
     Accepted, Refusal, check_client, check_incarnation, check_peer, check_permission, describe_gap,
     known_peer, may_lead, rollback_refusal,
@@ -19,14 +28,6 @@ use super::{Conductor, ConductorSettings, FIRST_HANDSHAKE, Port};
 use crate::agent::connections::connection::{Connection, InboxSize};
 use crate::agent::rings::commands::{
     ConductorRequest, Contact, ContactVerdict, DialError, Exclusion, NewClient, NewPeer, PeerIdentity,
-};
-use crate::base::ids::{Incarnation, NodeId};
-use crate::base::limits::PREVIOUS_RELEASE;
-use crate::base::net::{Net, NetStream, Readiness, Token};
-use crate::base::tls::TlsError;
-use crate::protocol::client::{ClientHelloReply, ClientMessage, Purpose, ServerMessage};
-use crate::protocol::frame::{
-    HELLO_FRAME_BYTES_MAX, ProtocolError, ProtocolOffer, RefuseCode, negotiate, split_frame_within,
 };
 use crate::protocol::peer::{PeerError, PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame};
 

@@ -7,12 +7,13 @@
 //! the invitation, and changes the handshake's stage and deadline. If no memory can be offered, the client stays on TCP. An invited client
 //! that loses its permission is disconnected.
 
+use tercet_core::base::net::{Invitation, Net, NetStream};
+use tercet_core::protocol::client::ServerMessage;
+
 use super::Conductor;
 use super::handshake::{Handshake, Outcome};
 use super::stage::Stage;
 use crate::agent::connections::connection::Connection;
-use crate::base::net::{Invitation, Net, NetStream};
-use crate::protocol::client::ServerMessage;
 
 /// A thread looks at each connection in shared memory in each turn, so their number is small.
 const CONNECTIONS_MAX: usize = 64;

@@ -26,6 +26,16 @@ mod stage;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartId};
+use tercet_core::base::net::{Net, Readiness, Token};
+use tercet_core::base::prng::Prng;
+use tercet_core::entry::{Configuration, Durability, Member, MemberAddresses};
+use tercet_core::metrics::Counters;
+
+use self::dial::Dial;
+use self::handshake::Handshake;
+pub use self::peers::AddPeer;
 use super::Agent;
 use super::batcher::Pins;
 use super::connections::access::Access;
@@ -33,17 +43,7 @@ use super::counters::ConductorCounters;
 use super::rings::ConductorRings;
 use super::rings::commands::{ConductorNotice, ContactVerdict, LinkClosed};
 use super::rings::control::Control;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartId};
-use crate::base::net::{Net, Readiness, Token};
-use crate::base::prng::Prng;
-use crate::entry::{Configuration, Durability, Member, MemberAddresses};
 use crate::log::KnownAddresses;
-use crate::metrics::Counters;
-
-use self::dial::Dial;
-use self::handshake::Handshake;
-pub use self::peers::AddPeer;
 
 /// The conductor's settings: this node's identity and what it expects of others.
 #[derive(Clone, Debug)]
@@ -373,8 +373,9 @@ impl<N: Net> Conductor<N> {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::clock::NS_PER_S;
+
     use super::RecentWarnings;
-    use crate::base::clock::NS_PER_S;
 
     #[test]
     fn warning_is_logged_once_a_minute() {

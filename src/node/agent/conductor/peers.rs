@@ -9,18 +9,19 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::limits::NODES_MAX;
+use tercet_core::base::net::Net;
+use tercet_core::entry::{CLUSTER_VERSION_MAX, Member, MemberAddresses};
+use tercet_core::protocol::client::MemberStart;
+use tercet_core::protocol::frame::{HelloFlags, Protocol, ProtocolOffer};
+
 use super::clones::{Process, to_tag};
 use super::dial::Dial;
 use super::{Conductor, ConductorSettings};
 use crate::agent::connections::greeter::ClientAddress;
 use crate::agent::rings::ConductorPeerRings;
 use crate::agent::rings::commands::PeerIdentity;
-use crate::base::ids::NodeId;
-use crate::base::limits::NODES_MAX;
-use crate::base::net::Net;
-use crate::entry::{CLUSTER_VERSION_MAX, Member, MemberAddresses};
-use crate::protocol::client::MemberStart;
-use crate::protocol::frame::{HelloFlags, Protocol, ProtocolOffer};
 use crate::protocol::peer::{PeerAddress, PeerAddresses, PeerHelloReply};
 
 /// Starts the sender and the ack receiver of a peer that joins while the node runs.

@@ -1,8 +1,9 @@
 //! The states of a handshake. `handshake.rs` has the steps between them.
 
+use tercet_core::base::ids::NodeId;
+
 use super::Port;
 use crate::agent::rings::commands::{Contact, PeerIdentity};
-use crate::base::ids::NodeId;
 
 pub(super) enum Stage {
     /// This node dials, and the connection is not open yet.

@@ -12,19 +12,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
-
-use crate::base::ids::NodeId;
-use crate::base::net::NetStream;
-use crate::base::status::{StatusText, TextKind};
-use crate::base::text::shown;
-use crate::base::tls::Certificate;
-use crate::entry::{
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::net::NetStream;
+use tercet_core::base::status::{StatusText, TextKind};
+use tercet_core::base::text::shown;
+use tercet_core::base::tls::Certificate;
+use tercet_core::entry::{
     DEAD_LETTER_SUFFIX, EventView, ID_ATTRIBUTE, RETRIES_PREFIX, RETRY_SUFFIX, TopicFilter, split_partition,
     strip_later,
 };
-use crate::net::{Credentials, SharedCredentials};
-use crate::protocol::client::{ClientMessage, Opening, Permission, Purpose};
-use crate::protocol::frame::kind;
+use tercet_core::net::{Credentials, SharedCredentials};
+use tercet_core::protocol::client::{ClientMessage, Opening, Permission, Purpose};
+use tercet_core::protocol::frame::kind;
+
 use crate::stream::{ClientPermissions, Clients};
 
 /// The notes of logged uses and refusals are cleared at this size. Clearing them only repeats some log messages.
@@ -136,7 +136,7 @@ impl LimitedClient {
     }
 
     /// Whether a rule of the archive concerns a topic that this client may read.
-    pub fn may_see(&self, rule: &crate::entry::KeepRule) -> bool {
+    pub fn may_see(&self, rule: &tercet_core::entry::KeepRule) -> bool {
         let is_within =
             TopicFilter::parse(&rule.pattern).ok().is_none_or(|filter| self.permissions.may_read(&filter));
         is_within || self.permissions.read.iter().any(|allowed| rule.covers(&allowed.to_string()))

@@ -4,15 +4,16 @@
 //! the next client in that slot. The table owns the sockets, and lowers the node's count of connections when it closes one. It also
 //! queues two messages for clients: a change of leader, and the goodbye after a protocol violation.
 
+use tercet_core::base::ids::{NodeId, Term};
+use tercet_core::base::net::{Net, NetStream, Readiness, Token};
+use tercet_core::protocol::client::{GoodbyeReason, Purpose, ServerMessage};
+use tercet_core::protocol::frame::Protocol;
+
 use super::access::User;
 use super::connection::Connection;
 use super::greeter::ClientGreeter;
 use crate::agent::rings::commands::{ConnectionId, NewClient};
 use crate::agent::rings::gauge::ConnectionGauge;
-use crate::base::ids::{NodeId, Term};
-use crate::base::net::{Net, NetStream, Readiness, Token};
-use crate::protocol::client::{GoodbyeReason, Purpose, ServerMessage};
-use crate::protocol::frame::Protocol;
 
 /// A connection, with the `state` that its agent keeps of it.
 pub(in super::super) struct Client<S, T> {

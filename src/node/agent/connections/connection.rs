@@ -7,13 +7,14 @@
 
 use std::io;
 
+use tercet_core::base::ids::{GroupId, Incarnation, StartId};
+use tercet_core::base::limits::FRAME_BYTES_MAX;
+use tercet_core::base::net::{Net, NetStream, Readiness, Token};
+use tercet_core::entry::Entry;
+use tercet_core::net::{InBuffer, OutQueue, ReadUntil};
+use tercet_core::protocol::frame::{Checksum, Frame, FrameError, FrameHeader, split_frame_with};
+
 use crate::agent::rings::commands::NewPeer;
-use crate::base::ids::{GroupId, Incarnation, StartId};
-use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::net::{Net, NetStream, Readiness, Token};
-use crate::entry::Entry;
-use crate::net::{InBuffer, OutQueue, ReadUntil};
-use crate::protocol::frame::{Checksum, Frame, FrameError, FrameHeader, split_frame_with};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadResult {

@@ -7,19 +7,19 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tercet_core::base::ids::{GroupId, NodeId, Sequence, Term};
+use tercet_core::base::limits::{EVENT_BYTES_MAX, FRAME_BYTES_MAX};
+use tercet_core::base::net::{Net, NetStream, Token};
+use tercet_core::entry::Durability;
+use tercet_core::protocol::client::{
+    ClientHelloAccept, ClientHelloReply, ClientMessage, Leader, MemberAddress, PublishError,
+    PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, SubscriptionError, SubscriptionErrorCode,
+};
+use tercet_core::protocol::frame::{Frame, HelloFlags, Protocol};
 
 use super::access::{Access, User};
 use super::connection::{Connection, InboxSize};
 use crate::agent::rings::commands::NewClient;
-use crate::base::ids::{GroupId, NodeId, Sequence, Term};
-use crate::base::limits::{EVENT_BYTES_MAX, FRAME_BYTES_MAX};
-use crate::base::net::{Net, NetStream, Token};
-use crate::entry::Durability;
-use crate::protocol::client::{
-    ClientHelloAccept, ClientHelloReply, ClientMessage, Leader, MemberAddress, PublishError,
-    PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, SubscriptionError, SubscriptionErrorCode,
-};
-use crate::protocol::frame::{Frame, HelloFlags, Protocol};
 
 /// Many clients send little. For the others, the inbox grows.
 const CLIENT_INBOX_SIZE: InboxSize = InboxSize { usual_bytes: 16 << 10, limit_bytes: FRAME_BYTES_MAX };

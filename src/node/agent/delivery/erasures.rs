@@ -3,10 +3,11 @@
 //! Entries never change, so a subscriber gets the other events of such an entry one by one. An erasure covers only earlier offsets, so a
 //! subscriber at the end of the log pays one comparison for each entry.
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{Entry, EventView};
+
 use crate::agent::rings::archive_rules::CommittedRules;
 use crate::archive::KeepFilter;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EventView};
 
 /// The hashes of one event take about as long as delivering this many bytes.
 const CHECK_BYTES: usize = 512;

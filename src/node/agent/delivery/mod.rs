@@ -19,24 +19,24 @@ mod window;
 
 use std::sync::Arc;
 
-use super::Agent;
-use super::connections::clients::{Client, Clients};
-use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
-use super::counters::DeliveryCounters;
-use super::rings::cold_reads::Wanted;
-use super::rings::{DeliveryNotice, DeliveryRings};
-use crate::base::ids::{LogIndex, Offset, Term};
-use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::net::{Net, Readiness};
-use crate::entry::{LogHistory, TopicFilter};
-use crate::metrics::Counters;
-use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage};
+use tercet_core::base::ids::{LogIndex, Offset, Term};
+use tercet_core::base::limits::FRAME_BYTES_MAX;
+use tercet_core::base::net::{Net, Readiness};
+use tercet_core::entry::{LogHistory, TopicFilter};
+use tercet_core::metrics::Counters;
+use tercet_core::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage};
 
 use self::erasures::Erasures;
 use self::reads::{Asker, OpenRead, Reads};
 use self::start::{BAD_FILTER, below_log_start, encode_loss};
 use self::subscription::{Source, Subscription, Target, queue_frames};
 use self::window::Window;
+use super::Agent;
+use super::connections::clients::{Client, Clients};
+use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
+use super::counters::DeliveryCounters;
+use super::rings::cold_reads::Wanted;
+use super::rings::{DeliveryNotice, DeliveryRings};
 
 #[derive(Clone, Copy, Debug)]
 pub struct DeliveryLimits {

@@ -8,15 +8,18 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::net::Net;
+use tercet_core::entry::TopicFilter;
+use tercet_core::protocol::client::{
+    RequestErrorCode, ServerMessage, SubscriptionError, SubscriptionErrorCode,
+};
+
 use super::Delivery;
 use super::start::{below_log_start, first_complete_offset};
 use crate::agent::rings::cold_reads::{ColdReadError, ColdReadReply, ColdReadRequest, Found, Wanted};
 use crate::agent::rings::commands::ConnectionId;
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::net::Net;
-use crate::entry::TopicFilter;
-use crate::protocol::client::{RequestErrorCode, ServerMessage, SubscriptionError, SubscriptionErrorCode};
 
 const NOT_ARCHIVED: &str =
     "its archive lacks this event, and copies it if another node has it; see `tercet topic keep`";

@@ -6,15 +6,16 @@
 //! *Unconfirmed* means that the client has not got the reply `subscribed` yet. This file only adds to the caller's subscriptions and
 //! output buffer, and to a counter. Archive rules with the index zero mean that the cluster has never had rules.
 
+use tercet_core::base::ids::{GroupId, LogIndex, Offset};
+use tercet_core::base::net::Net;
+use tercet_core::entry::{AttributeFilter, LogHistory, Passing, Stored, TopicFilter, explain_loss};
+use tercet_core::protocol::client::{
+    ServerMessage, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode,
+};
+
 use super::Delivery;
 use super::subscription::Subscription;
 use crate::agent::rings::archive_rules::CommittedRules;
-use crate::base::ids::{GroupId, LogIndex, Offset};
-use crate::base::net::Net;
-use crate::entry::{AttributeFilter, LogHistory, Passing, Stored, TopicFilter, explain_loss};
-use crate::protocol::client::{
-    ServerMessage, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode,
-};
 use crate::stream::Cursor;
 
 pub(super) const BAD_FILTER: &str = "invalid filter: use a topic, or a prefix that ends with '*'";

@@ -8,17 +8,18 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{GroupId, LogIndex, Offset};
+use tercet_core::base::limits::BATCH_EVENTS_MAX;
+use tercet_core::entry::{
+    AttributeFilter, Entry, EntryError, EntryView, EventView, LogHistory, Passing, TopicFilter,
+};
+use tercet_core::net::OutQueue;
+use tercet_core::protocol::client::{Entries, EventRun, Events, ServerMessage};
+
 use super::erasures::Erasures;
 use super::window::Window;
 use crate::agent::rings::cold_reads::Found;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{GroupId, LogIndex, Offset};
-use crate::base::limits::BATCH_EVENTS_MAX;
-use crate::entry::{
-    AttributeFilter, Entry, EntryError, EntryView, EventView, LogHistory, Passing, TopicFilter,
-};
-use crate::net::OutQueue;
-use crate::protocol::client::{Entries, EventRun, Events, ServerMessage};
 use crate::stream::Cursor;
 
 /// At the end of the log, `progress` follows the last frame after this time.
@@ -464,9 +465,10 @@ fn queue_progress(subscription: &mut Subscription, outbox: &mut OutQueue<Entry>,
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::Term;
+    use tercet_core::entry::{SealContext, encode_noop};
+
     use super::{Cursor, Entry, Found, LogIndex, Offset, Subscription, TopicFilter};
-    use crate::base::ids::Term;
-    use crate::entry::{SealContext, encode_noop};
 
     fn entry_at(base_offset: u64) -> Entry {
         encode_noop(&SealContext {

@@ -4,9 +4,9 @@
 
 use std::collections::VecDeque;
 
-use crate::base::heap::push_in_own_heap;
-use crate::base::ids::Offset;
-use crate::entry::Entry;
+use tercet_core::base::heap::push_in_own_heap;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::Entry;
 
 /// Committed entries without gaps in their events. The last one is at the commit index or a little before it.
 pub(super) struct Window {
@@ -65,9 +65,10 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{EntryId, LogIndex, Offset, Term};
+    use tercet_core::entry::{Entry, SealContext, encode_noop};
+
     use super::Window;
-    use crate::base::ids::{EntryId, LogIndex, Offset, Term};
-    use crate::entry::{Entry, SealContext, encode_noop};
 
     fn noop(index: u64) -> Entry {
         let id = EntryId::new(Term(1), LogIndex(index));

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::Sequence;
+use tercet_core::base::net::Net;
+use tercet_core::entry::{ID_ATTRIBUTE, check_event, next_checked};
+use tercet_core::net::SharedBytes;
+use tercet_core::protocol::client::Publish;
+
 use super::Dispatcher;
 use super::fair_share::Uncommitted;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ConnectionId, IdLengths, PublishFrame, Rows};
-use crate::base::ids::Sequence;
-use crate::base::net::Net;
-use crate::entry::{ID_ATTRIBUTE, check_event, next_checked};
-use crate::net::SharedBytes;
-use crate::protocol::client::Publish;
 
 impl<N: Net> Dispatcher<N> {
     /// Adds the events to the client's uncommitted events, and checks its credit. Call this before `parse_publish`: the batcher would never

@@ -7,7 +7,7 @@
 //! This file only counts bytes, in [`FairShare`] and in each client's [`Uncommitted`]. The dispatcher stops reading a client at its
 //! limit.
 
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
 
 /// The limit is what the cluster commits in this time at its highest rate.
 const SHARED_NS: u64 = 3 * NS_PER_MS;
@@ -173,8 +173,9 @@ impl FairShare {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::clock::NS_PER_MS;
+
     use super::{ACTIVE_NS, FairShare, PERIOD_NS, STALL_NS, UPDATE_EVERY_NS, Uncommitted};
-    use crate::base::clock::NS_PER_MS;
 
     const MIN: u64 = 1000;
 

@@ -21,6 +21,18 @@ mod workers;
 
 use std::collections::VecDeque;
 
+use tercet_core::base::ids::{GroupId, ProducerId};
+use tercet_core::base::limits::FRAME_BYTES_MAX;
+use tercet_core::base::net::{Net, NetStream, Readiness};
+use tercet_core::entry::{Durability, PARTITIONS};
+use tercet_core::metrics::{BucketCount, CounterKey, Counters};
+use tercet_core::net::SharedBytes;
+use tercet_core::protocol::client::{
+    AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Opening, Publish, PublishAck, PublishError,
+    PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram,
+};
+use tercet_core::protocol::frame::Checksum;
+
 use self::fair_share::{FairShare, Uncommitted};
 use self::publish_errors::publish_error_text;
 use self::replies::CallerState;
@@ -34,17 +46,6 @@ use super::counters::DispatcherCounters;
 use super::rings::DispatcherRings;
 use super::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId};
 use super::service::DispatcherServiceRings;
-use crate::base::ids::{GroupId, ProducerId};
-use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::net::{Net, NetStream, Readiness};
-use crate::entry::{Durability, PARTITIONS};
-use crate::metrics::{BucketCount, CounterKey, Counters};
-use crate::net::SharedBytes;
-use crate::protocol::client::{
-    AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Opening, Publish, PublishAck, PublishError,
-    PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram,
-};
-use crate::protocol::frame::Checksum;
 
 #[derive(Clone, Copy, Debug)]
 pub struct DispatcherLimits {
@@ -685,7 +686,7 @@ fn push_run(runs: &mut Vec<AckRun>, run: AckRun) {
 }
 
 fn flush_runs<S: NetStream>(client: &mut Client<S>, group: GroupId, durability: Durability) {
-    for runs in client.state.runs.chunks(crate::protocol::client::ACK_RUNS_MAX) {
+    for runs in client.state.runs.chunks(tercet_core::protocol::client::ACK_RUNS_MAX) {
         let ack = PublishAck { durability, runs: List::from_slice(runs) };
         let checksum = Checksum::of_connection(client.connection.stream.uses_shared_memory());
         client.connection.outbox.push_with(|out| ack.encode(group, checksum, out));

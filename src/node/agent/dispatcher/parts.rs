@@ -8,13 +8,14 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::{Epoch, ProducerId};
+use tercet_core::base::net::Net;
+use tercet_core::net::SharedBytes;
+use tercet_core::protocol::client::{PUBLISH_EVENTS_MAX, Publish};
+
 use super::{ClientState, Dispatcher, Handled};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherRequest, ConnectionId};
-use crate::base::ids::{Epoch, ProducerId};
-use crate::base::net::Net;
-use crate::net::SharedBytes;
-use crate::protocol::client::{PUBLISH_EVENTS_MAX, Publish};
 
 /// The bytes that the parts of all clients may have.
 const HELD_BYTES_MAX: usize = 32 << 20;

@@ -1,6 +1,6 @@
 //! The text that a publisher gets when the batcher refuses its events.
 
-use crate::protocol::client::PublishErrorCode;
+use tercet_core::protocol::client::PublishErrorCode;
 
 pub(super) fn publish_error_text(code: PublishErrorCode) -> String {
     match code {

@@ -6,14 +6,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::limits::STORED_REPLIES_BYTES_MAX;
+use tercet_core::base::net::{Net, NetStream};
+use tercet_core::protocol::client::{AckRun, Replies};
+use tercet_core::protocol::frame::Checksum;
+
 use super::{Client, Dispatcher};
 use crate::agent::rings::commands::ConnectionId;
 use crate::agent::service::{DispatcherServiceRings, ForCaller};
-use crate::base::clock::NS_PER_MS;
-use crate::base::limits::STORED_REPLIES_BYTES_MAX;
-use crate::base::net::{Net, NetStream};
-use crate::protocol::client::{AckRun, Replies};
-use crate::protocol::frame::Checksum;
 
 /// A caller with a full outbox is closed after this time.
 const WAIT_NS_MAX: u64 = 200 * NS_PER_MS;

@@ -3,9 +3,9 @@
 //! A *stage* is a step of an event at the leader, such as batching or flushing. Histograms can't show which stage delayed one event, so
 //! the slowest events keep all their times. The dispatcher answers latency queries from both. Only metrics change here.
 
-use crate::base::clock::NS_PER_S;
-use crate::metrics::{Counters, Histogram, histogram_names};
-use crate::protocol::client::{EventTimes, SLOWEST_MAX, STAGES};
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::metrics::{Counters, Histogram, histogram_names};
+use tercet_core::protocol::client::{EventTimes, SLOWEST_MAX, STAGES};
 
 /// The slowest events are forgotten after one to two of these periods.
 const PERIOD_NS: u64 = 60 * NS_PER_S;
@@ -80,10 +80,11 @@ impl StageRecorder {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{NodeId, Offset};
+    use tercet_core::metrics::Counters;
+    use tercet_core::protocol::client::{EventTimes, SLOWEST_MAX};
+
     use super::{PERIOD_NS, StageRecorder};
-    use crate::base::ids::{NodeId, Offset};
-    use crate::metrics::Counters;
-    use crate::protocol::client::{EventTimes, SLOWEST_MAX};
 
     fn times(offset: u64, flush_ns: u64) -> EventTimes {
         EventTimes {

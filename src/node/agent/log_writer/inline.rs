@@ -3,11 +3,12 @@
 //! The other agents of `node` wait meanwhile, so these writes leave all other work to the next turn of `log-writer`. If the store has a
 //! mapped tail, they only copy the entries. A later call without new entries writes the segment, and so does each turn.
 
+use tercet_core::base::clock::Clock;
+use tercet_core::entry::Durability;
+
 use super::{IDLE_AFTER_NS, LogWriter};
 use crate::agent::Agent;
 use crate::agent::rings::commands::{LogCommand, LogEvent};
-use crate::base::clock::Clock;
-use crate::entry::Durability;
 use crate::log::{Disk, LogError};
 
 impl<D: Disk, C: Clock> LogWriter<D, C> {

@@ -16,19 +16,20 @@ mod inline;
 
 use std::collections::VecDeque;
 
+use tercet_core::base::clock::{Clock, NS_PER_MS};
+use tercet_core::base::ids::LogIndex;
+use tercet_core::base::net::Readiness;
+use tercet_core::entry::Durability;
+use tercet_core::metrics::{Counters, Histogram, histogram_names};
+
 use crate::agent::Agent;
 use crate::agent::counters::LogWriterCounters;
 use crate::agent::rings::LogWriterRings;
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::commands::{Installation, LogCommand, LogEvent};
 use crate::agent::rings::control::{Control, Fatal};
-use crate::base::clock::{Clock, NS_PER_MS};
-use crate::base::ids::LogIndex;
-use crate::base::net::Readiness;
-use crate::entry::Durability;
 use crate::log::checkpoint::PIECE_PAUSE_NS;
 use crate::log::{Borrower, CatalogChange, Disk, DiskErrorKind, LogError, LogStore, StoredHardState};
-use crate::metrics::{Counters, Histogram, histogram_names};
 
 /// Most commands in one write, so that a flush stays short.
 const COMMANDS_LIMIT: usize = 1024;

@@ -10,16 +10,17 @@
 //! The *rules* say which topics are kept. A *gap* is a span of kept events that no archive file has, and a *piece* is a peer's answer
 //! for a gap. The *scrub* reads the files in the background to find damage.
 
+use tercet_core::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{ArchivedTopics, NEVER, Span};
+use tercet_core::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
+
 use super::old_clock_steps::OldTimes;
 use super::pace::Pace;
 use super::{Reader, SCRUB_EVERY_NS, SEARCH_NS};
 use crate::agent::rings::commands::{ArchiveEvent, ArchiveQuery, ArchiveTask, answer_clock_step};
 use crate::archive::{Archive, ArchiveError, FoundTime, LogSource, Step};
-use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{ArchivedTopics, NEVER, Span};
 use crate::log::{CatalogChange, Disk, DiskErrorKind, Purged};
-use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 
 /// Nothing wakes the reader when a sync has ended, or when a segment is committed.
 const SYNC_CHECK_NS: u64 = NS_PER_MS;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::entry::TopicFilter;
+use tercet_core::entry::TopicFilter;
 
 /// The searches that share a filter.
 pub(super) struct FilterGroup {

@@ -6,13 +6,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use tercet_core::base::checksum::fold64;
+use tercet_core::base::clock::Clock;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::Place;
+
 use super::pace::Pace;
 use super::{COMMIT_CHECK_NS, LIST_RETRY_NS, Reader};
 use crate::archive::{Archive, ArchiveError, FileHeader};
-use crate::base::checksum::fold64;
-use crate::base::clock::Clock;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::Place;
 use crate::log::layout::ENTRIES_POSITION;
 use crate::log::{
     Disk, DiskError, FilterDraft, FilterName, HashedPart, KeyFilters, KeyHash, KeyPart, ListLimits,

@@ -17,6 +17,12 @@ mod waiting;
 
 use std::sync::Arc;
 
+use tercet_core::base::clock::{Clock, NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::net::Readiness;
+use tercet_core::entry::{CopiedList, Entry, EntryView, NEVER, Passing, Place, TopicFilter};
+use tercet_core::metrics::Counters;
+
 use self::archive::ArchiveWork;
 use self::keys::KeyWork;
 use self::old_clock_steps::OldTimes;
@@ -30,12 +36,7 @@ use super::rings::commands::{ArchiveEvent, CatchUpPurpose, CatchUpReply};
 use super::rings::control::Control;
 use super::service::{ReadEntries, ReadReply, ReadRequest, ReaderServiceRings, Wanted};
 use crate::archive::Archive;
-use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::net::Readiness;
-use crate::entry::{CopiedList, Entry, EntryView, NEVER, Passing, Place, TopicFilter};
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
-use crate::metrics::Counters;
 
 /// Size and interval of the background reads: at most 100 MB a second.
 const SCRUB_BYTES: u64 = 1 << 20;

@@ -7,10 +7,11 @@
 //! read from a time ask for such steps. This file reads the archive and the log into [`OldTimes`]. Damage that it finds in the archive is
 //! recorded for a repair. Damage in the log stops the node until the log is repaired.
 
+use tercet_core::base::clock::Clock;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::Span;
+
 use super::{Reader, SCRUB_BYTES, SCRUB_EVERY_NS, SEARCH_NS};
-use crate::base::clock::Clock;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::Span;
 use crate::log::{Disk, ReadError};
 use crate::stream::{ClockStep, ClockSteps, StepQuestion};
 

@@ -57,8 +57,9 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+
     use super::Pace;
-    use crate::base::clock::{NS_PER_MS, NS_PER_S};
 
     const STEP_BYTES: u64 = 250_000;
 

@@ -10,14 +10,15 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use tercet_core::entry::{self, Entry, EntryView, Passing, TopicCounts, TopicFilter, TopicRow};
+use tercet_core::protocol::client::TOPIC_ROWS_BYTES;
+
 use super::keys::{Advice, KeyWork, Source};
 use crate::agent::counters::ReaderCounters;
 use crate::agent::rings::cold_reads::{ColdReadError, ColdReadRequest, Found, Wanted};
 use crate::archive::{Archive, ArchiveError, Archived, RunWriter};
-use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::entry::{self, Entry, EntryView, Passing, TopicCounts, TopicFilter, TopicRow};
 use crate::log::{Disk, DiskFile, KeyHash, ListError, ListHeader, LogReader, TopicLists};
-use crate::protocol::client::TOPIC_ROWS_BYTES;
 use crate::stream::Cursor;
 
 /// Most lists and pieces of the log for one request. In a real node, the time usually ends first.

@@ -7,11 +7,12 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{Span, Stored};
+use tercet_core::protocol::archive::{ArchiveAnswer, StoredAnswer};
+
 use crate::archive::{Archive, ArchiveError, FoundTime};
-use crate::base::ids::Offset;
-use crate::entry::{Span, Stored};
 use crate::log::Disk;
-use crate::protocol::archive::{ArchiveAnswer, StoredAnswer};
 
 /// The log begins at `log_start`, and has no event from before that time.
 pub(super) fn find_stored_since<D: Disk>(

@@ -9,15 +9,18 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{
+    EntryView, EventView, Retry, TopicFilter, consumer_of, partition_of, split_partition,
+};
+use tercet_core::protocol::client::Waiting;
+
 use super::filter_groups::FilterGroups;
 use super::search::{MatchSpan, STEPS_MAX, Search, read_piece};
 use crate::agent::rings::cold_reads::ColdReadError;
 use crate::agent::rings::commands::{SearchedConsumer, WaitingSearch};
 use crate::archive::KeepFilter;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{EntryView, EventView, Retry, TopicFilter, consumer_of, partition_of, split_partition};
 use crate::log::{Disk, ListHeader};
-use crate::protocol::client::Waiting;
 
 /// If more consumers are remembered, all are forgotten, and their searches restart from their positions.
 const REMEMBERED_MAX: usize = 1 << 17;

@@ -21,6 +21,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub use plan::{IndexRange, Inquiry, Missing, Verdict};
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Offset, Term};
+use tercet_core::base::limits::ENTRY_BYTES_MAX;
+use tercet_core::base::net::Readiness;
+use tercet_core::entry::{Configuration, Durability, Entry, Member};
+use tercet_core::metrics::Counters;
+use tercet_core::protocol::client::{
+    ChangeOutcome, ClientMessage, CommitAnswer, Leader, MembersAnswer, NodeRole, PeerState, PeerStatus,
+    QueryOutcome, ServerMessage, StatusReply, TransferOutcome,
+};
+use tercet_core::protocol::frame::Frame;
+
 use super::Agent;
 use super::batcher::Pins;
 use super::counters::RepairCounters;
@@ -30,18 +42,7 @@ use super::rings::commands::{
 };
 use super::rings::control::{Control, Fatal};
 use super::rings::{BatcherPeerRings, BatcherRings};
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, Term};
-use crate::base::limits::ENTRY_BYTES_MAX;
-use crate::base::net::Readiness;
-use crate::entry::{Configuration, Durability, Entry, Member};
 use crate::log::{Disk, Held, LogError, LogRepair};
-use crate::metrics::Counters;
-use crate::protocol::client::{
-    ChangeOutcome, ClientMessage, CommitAnswer, Leader, MembersAnswer, NodeRole, PeerState, PeerStatus,
-    QueryOutcome, ServerMessage, StatusReply, TransferOutcome,
-};
-use crate::protocol::frame::Frame;
 use crate::protocol::peer::{APPEND_ENTRIES_MAX, CopyState, RepairMessage};
 use crate::raft::{Message, unknown_tail};
 

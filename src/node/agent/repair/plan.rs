@@ -20,8 +20,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::ids::{LogIndex, NodeId};
-use crate::entry::Entry;
+use tercet_core::base::ids::{LogIndex, NodeId};
+use tercet_core::entry::Entry;
+
 use crate::protocol::peer::CopyState;
 
 /// The entries from `first` to `last`, both included.

@@ -1,6 +1,7 @@
+use tercet_core::base::ids::{LogIndex, NodeId, Offset, Term};
+use tercet_core::entry::{Entry, SealContext, encode_noop};
+
 use super::plan::{IndexRange, Inquiry, Missing, Verdict};
-use crate::base::ids::{LogIndex, NodeId, Offset, Term};
-use crate::entry::{Entry, SealContext, encode_noop};
 use crate::protocol::peer::CopyState;
 
 const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];

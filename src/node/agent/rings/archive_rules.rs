@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-
-use crate::base::ids::LogIndex;
-use crate::entry::{ArchiveRules, LogHistory};
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::{ArchiveRules, LogHistory};
 
 /// The batcher sets them before any other agent learns of a later commit, or of a later start of the log. Only readers of deleted
 /// events need the lock.

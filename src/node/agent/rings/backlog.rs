@@ -68,10 +68,11 @@ impl<T> Backlog<T> {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::metrics::Counter;
+
     use super::Backlog;
     use crate::agent::rings::ring::ring;
     use crate::agent::rings::wake::WakeHandle;
-    use crate::metrics::Counter;
 
     #[test]
     fn messages_keep_their_order_while_the_ring_is_full() {

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{AttributeFilter, Entry, Passing, TopicFilter};
+
 use crate::agent::connections::access::LimitedClient;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{AttributeFilter, Entry, Passing, TopicFilter};
 use crate::log::{Corruption, ReadError};
 
 /// Delivery to reader: search the committed log.
@@ -61,7 +62,7 @@ pub struct Found {
     pub entries: Vec<Entry>,
     /// Matching events from the archive, as in the message `events`. The part has either these or entries.
     pub runs: Vec<u8>,
-    /// Encoded [`TopicRow`](crate::entry::TopicRow)s.
+    /// Encoded [`TopicRow`](tercet_core::entry::TopicRow)s.
     pub topic_rows: Vec<u8>,
 }
 

@@ -9,28 +9,29 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use crate::agent::connections::access::LimitedClient;
-use crate::base::ids::{
+use tercet_core::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, StartId,
     Term,
 };
-use crate::base::status::StatusText;
-use crate::entry::{
+use tercet_core::base::status::StatusText;
+use tercet_core::entry::{
     Configuration, CopiedList, Entry, EventView, LogBase, Member, Passing, Place, RowChange, Span,
     TopicFilter, check_key,
 };
+use tercet_core::metrics::Counters;
+use tercet_core::net::SharedBytes;
+use tercet_core::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
+use tercet_core::protocol::client::{
+    AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage,
+    StatusReply, Suspects, Waiting,
+};
+use tercet_core::protocol::frame::{Frame, FrameHeader, Protocol};
+
+use crate::agent::connections::access::LimitedClient;
 use crate::log::{
     CheckpointRequest, DiskErrorKind, Pin, PurgeRequest, Purged, ReadError, ReplacedLog, ReservePlan,
     SegmentStart, StoredHardState,
 };
-use crate::metrics::Counters;
-use crate::net::SharedBytes;
-use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
-use crate::protocol::client::{
-    AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage,
-    StatusReply, Suspects, Waiting,
-};
-use crate::protocol::frame::{Frame, FrameHeader, Protocol};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
 use crate::raft::Message;
 use crate::stream::{ClockStep, StepQuestion};
@@ -290,7 +291,7 @@ impl Rows {
 /// A consumer's new position, with its outputs.
 pub struct AdvanceFrame {
     pub request_id: u64,
-    /// See [`Advance::next_sequence`](crate::protocol::client::Advance::next_sequence).
+    /// See [`Advance::next_sequence`](tercet_core::protocol::client::Advance::next_sequence).
     pub next_sequence: Sequence,
     pub position: Offset,
     pub attempts: u32,

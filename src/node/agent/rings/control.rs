@@ -5,9 +5,9 @@
 
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
+use tercet_core::base::sync::{Arc, AtomicBool, AtomicU64, Ordering, fence};
+use tercet_core::base::tls::ClientRefusal;
 
-use crate::base::sync::{Arc, AtomicBool, AtomicU64, Ordering, fence};
-use crate::base::tls::ClientRefusal;
 use crate::log::Borrower;
 
 /// Why a node cannot go on. The process prints one line and exits with [`Fatal::exit_code`].

@@ -4,7 +4,7 @@
 //! Connections in shared memory have a limit of their own, and so a second count. A third one shows operators the clients of the previous release.
 //! Another gauge of this type counts the subscribers.
 
-use crate::base::sync::{Arc, AtomicUsize, Ordering};
+use tercet_core::base::sync::{Arc, AtomicUsize, Ordering};
 
 /// Open client connections. The conductor increments it; the agent that closes the connection decrements it.
 #[derive(Clone, Default)]

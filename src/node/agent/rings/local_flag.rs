@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::base::sync::current_thread;
+use tercet_core::base::sync::current_thread;
 
 #[derive(Default)]
 pub(super) struct LocalFlag {

@@ -28,13 +28,14 @@ use self::commands::{
 };
 use self::control::CommitTail;
 pub use self::gauge::ConnectionGauge;
+use tercet_core::base::ids::{NodeId, Term};
+use tercet_core::entry::Entry;
+use tercet_core::metrics::Counters;
+
 use self::ring::{RingReceiver, RingSender, WakeHandle, ring};
 use self::terms::CommittedTerms;
 use super::connections::greeter::ClientAddresses;
-use crate::base::ids::{NodeId, Term};
-use crate::entry::Entry;
 use crate::log::CatalogChange;
-use crate::metrics::Counters;
 
 /// The roles of agents. Each has a wake-up handle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -5,7 +5,7 @@
 //! or count how often the ring was full.
 
 pub use super::wake::WakeHandle;
-use crate::metrics::Counter;
+use tercet_core::metrics::Counter;
 
 /// Sending end of a ring.
 pub struct RingSender<T> {

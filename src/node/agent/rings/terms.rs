@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use tercet_core::base::ids::{EntryId, LogIndex, Term};
+use tercet_core::protocol::client::TERMS_MAX;
 
-use crate::base::ids::{EntryId, LogIndex, Term};
-use crate::protocol::client::TERMS_MAX;
 use crate::raft::TermRuns;
 
 /// The batcher sets a term before any other agent learns of a committed entry with it. Only a new term needs the lock.

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tercet_core::metrics::Counter;
+
 use super::ring::{WakeHandle, ring};
-use crate::metrics::Counter;
 
 #[test]
 fn full_ring_returns_the_item() {

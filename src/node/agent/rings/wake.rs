@@ -7,9 +7,9 @@
 //! the other, and no wake-up is lost. A consumer that is awake costs its producers one load.
 
 use crossbeam::utils::CachePadded;
+use tercet_core::base::sync::{Arc, AtomicBool, Ordering, fence};
 
 use super::local_flag::LocalFlag;
-use crate::base::sync::{Arc, AtomicBool, Ordering, fence};
 
 struct WakeState {
     sleeping: CachePadded<AtomicBool>,

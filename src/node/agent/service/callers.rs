@@ -8,11 +8,12 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::protocol::client::AckRun;
+
 use super::replies::StoredReplies;
 use super::rings::{AckedCalls, CallerRings, ForCaller};
 use crate::agent::rings::backlog::Backlog;
-use crate::base::ids::{LogIndex, Offset};
-use crate::protocol::client::AckRun;
 
 /// A message gets no further reply from this size on.
 const MESSAGE_BYTES: usize = 64 << 10;

@@ -12,14 +12,15 @@ use std::io::Write;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel, sync_channel};
 
+use tercet_core::base::checksum::fold64;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{Comparison, Entry, Proof, StatePart};
+
 use super::own_snapshots::{Checksum, OwnSnapshotHeader};
 use super::replies::StoredReplies;
 use super::rings::{Outvote, ServiceAssignment, ServiceEvent, StartedSave};
 use super::snapshot::{Copied, Destinations};
 use super::{End, Machine, Running, ServiceRunner, defect, guard};
-use crate::base::checksum::fold64;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Comparison, Entry, Proof, StatePart};
 use crate::protocol::peer::Vote;
 use crate::stream::SavedState;
 

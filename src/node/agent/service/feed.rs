@@ -12,10 +12,11 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::Entry;
+
 use super::End;
 use super::rings::{FeedRings, ReadEntries, ReadReply, ReadRequest, Wanted};
-use crate::base::ids::LogIndex;
-use crate::entry::Entry;
 use crate::log::ReadError;
 
 /// A place in the log.

@@ -5,14 +5,15 @@
 
 use std::io::{self, Read, Write};
 
+use tercet_core::base::ids::{LogIndex, Offset, Sequence};
+use tercet_core::entry::Proof;
+
 use super::feed::Cursor;
 use super::own_snapshots::{Checksum, OwnSnapshotHeader, State};
 use super::replies::StoredReplies;
 use super::rings::{Phase, ServiceAssignment, Wanted};
 use super::snapshot::StateReader;
 use super::{End, Running, ServiceRunner, defect, guard, replaces_outvoted, shorten};
-use crate::base::ids::{LogIndex, Offset, Sequence};
-use crate::entry::Proof;
 
 /// Where a loaded state continues.
 #[derive(Clone, Copy)]

@@ -4,9 +4,10 @@
 
 use std::io::{self, Read, Write};
 
-use crate::base::ids::{Offset, Sequence};
-use crate::entry::{EntryHeader, EventView};
-use crate::protocol::client::ReplyView;
+use tercet_core::base::ids::{Offset, Sequence};
+use tercet_core::entry::{EntryHeader, EventView};
+use tercet_core::protocol::client::ReplyView;
+
 use crate::tables::Tables;
 
 /// An event for the state machine.

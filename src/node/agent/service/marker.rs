@@ -11,8 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use memmap2::{MmapMut, MmapOptions};
-
-use crate::base::ids::{COUNTER_MAX, Offset};
+use tercet_core::base::ids::{COUNTER_MAX, Offset};
 
 /// After this many ends at one event, the next start leaves the service stopped. A single end can be a coincidence.
 const ENDS_MAX: u64 = 3;

@@ -55,6 +55,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId};
+use tercet_core::base::limits::QUERY_BYTES_MAX;
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::{Entry, EventView, EventsView, ProducerRef, Proof, STATE_PART_BYTES_MAX, StatePart};
+use tercet_core::protocol::client::{QueryOutcome, ServerMessage};
+
 use self::callers::Callers;
 use self::compare::Voting;
 use self::feed::{Cursor, Feed};
@@ -63,12 +70,6 @@ use self::replies::Call;
 use self::snapshot::{Destinations, Saver};
 use super::rings::backlog::Backlog;
 use super::rings::control::Control;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId};
-use crate::base::limits::QUERY_BYTES_MAX;
-use crate::base::service::ServiceKind;
-use crate::entry::{Entry, EventView, EventsView, ProducerRef, Proof, STATE_PART_BYTES_MAX, StatePart};
-use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::stream::TABLES_NAME;
 
 /// Nothing wakes the service when a ring has space again, or when committed entries have reached the files.

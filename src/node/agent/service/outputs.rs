@@ -9,12 +9,13 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::ids::{Offset, Sequence, Term};
+use tercet_core::base::limits::{EVENT_BYTES_MAX, WRITES_MAX};
+use tercet_core::entry::{EventView, checked_events, next_checked};
+
 use super::End;
 use super::rings::ServiceOutputs;
 use crate::agent::rings::ring::RingSender;
-use crate::base::ids::{Offset, Sequence, Term};
-use crate::base::limits::{EVENT_BYTES_MAX, WRITES_MAX};
-use crate::entry::{EventView, checked_events, next_checked};
 
 /// Approximate memory that the outputs of an event need besides their bytes.
 const OVERHEAD_BYTES: usize = 64;

@@ -16,11 +16,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tercet_core::base::bytes::ByteReader;
+use tercet_core::base::ids::{LogIndex, Offset, ProducerId, Sequence};
+use tercet_core::base::layout::layout;
 use twox_hash::XxHash3_64;
 
-use crate::base::bytes::ByteReader;
-use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence};
-use crate::base::layout::layout;
 use crate::stream::SavedState;
 
 const CHECKSUM_BYTES: u64 = 8;

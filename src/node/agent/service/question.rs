@@ -4,8 +4,9 @@
 
 use std::sync::Arc;
 
-use crate::entry::ClockTimes;
-use crate::protocol::client::Condition;
+use tercet_core::entry::ClockTimes;
+use tercet_core::protocol::client::Condition;
+
 use crate::tables::{ClientRead, Expiry};
 
 pub enum Question {

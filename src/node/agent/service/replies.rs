@@ -11,17 +11,16 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::io::{self, Read};
 
+use tercet_core::base::bytes::{ByteReader, ByteWriter};
+use tercet_core::base::checksum::{crc32, fold64};
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{Offset, ProducerId, Sequence};
+use tercet_core::base::layout::{Layout, layout};
+use tercet_core::base::limits::STORED_REPLIES_BYTES_MAX as BYTES_MAX;
+use tercet_core::entry::{Erasure, EventView, ID_ATTRIBUTE, KEY_ATTRIBUTE, REPLY_ATTRIBUTE};
+use tercet_core::protocol::client::{AckKind, ReplyKind, ReplyView};
+use tercet_core::protocol::erased::list_selectors;
 use twox_hash::XxHash3_64;
-
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::checksum::{crc32, fold64};
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{Offset, ProducerId, Sequence};
-use crate::base::layout::{Layout, layout};
-use crate::base::limits::STORED_REPLIES_BYTES_MAX as BYTES_MAX;
-use crate::entry::{Erasure, EventView, ID_ATTRIBUTE, KEY_ATTRIBUTE, REPLY_ATTRIBUTE};
-use crate::protocol::client::{AckKind, ReplyKind, ReplyView};
-use crate::protocol::erased::list_selectors;
 
 /// Choosing the replies to drop takes time, so this much is freed at once.
 const FREED_BYTES: usize = BYTES_MAX / 16;
@@ -322,9 +321,10 @@ impl StoredReplies {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::LogIndex;
+    use tercet_core::protocol::erased::Erased;
+
     use super::{AckKind, Call, Erasure, Offset, ProducerId, ReplyKind, ReplyView, Sequence, StoredReplies};
-    use crate::base::ids::LogIndex;
-    use crate::protocol::erased::Erased;
 
     /// In these tests, a call's sequence is also its offset.
     fn call(sequence: u64, first_missing: u64) -> Call<'static> {

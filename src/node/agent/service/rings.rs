@@ -9,15 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 
+use tercet_core::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
+use tercet_core::entry::{ClockTimes, DueClock, Entry, EntryKind, Proof, StatePart};
+use tercet_core::metrics::Counter;
+use tercet_core::protocol::client::AckRun;
+
 use super::question::{Answer, Question};
 use crate::agent::rings::commands::ConnectionId;
 use crate::agent::rings::control::CommitTail;
 use crate::agent::rings::ring::{RingReceiver, RingSender, WakeHandle, ring};
-use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
-use crate::entry::{ClockTimes, DueClock, Entry, EntryKind, Proof, StatePart};
 use crate::log::ReadError;
-use crate::metrics::Counter;
-use crate::protocol::client::AckRun;
 use crate::protocol::peer::Vote;
 use crate::stream::SavedState;
 use crate::tables::{Tables, TotalSize};

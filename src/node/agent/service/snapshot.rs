@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, SyncSender};
 
 use parking_lot::Mutex;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{Entry, STATE_PART_BYTES_MAX, StatePart};
 
 use super::feed::{Cursor, Feed};
 use super::own_snapshots::{Checksum, NewFile, OwnSnapshotHeader, SnapshotFiles};
@@ -19,8 +21,6 @@ use super::rings::{SavePiece, Wanted};
 use super::{End, Machine, Marker, RunSave, ServiceLimits, WriteState, guard, shorten};
 use crate::agent::rings::control::Control;
 use crate::agent::rings::ring::WakeHandle;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, STATE_PART_BYTES_MAX, StatePart};
 use crate::stream::SavedState;
 
 /// The part of a snapshot that the program is reading.

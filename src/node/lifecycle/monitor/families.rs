@@ -13,15 +13,15 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::{Registry, Unit};
+use tercet_core::base::status::{NodeMetrics, PeerMetrics};
+use tercet_core::metrics::{BucketCount, ConsumerGauges, CounterKey, Counters, histogram_names};
+use tercet_core::protocol::client::STAGES;
 
 use self::Source::{
     Consumers, Flag, Fraction, Histogram, IsReady, Number, PeerHistograms, Peers, Reasons, RingStalls,
     StageHistograms, Standbys, StartTime, Version,
 };
 use super::Monitor;
-use crate::base::status::{NodeMetrics, PeerMetrics};
-use crate::metrics::{BucketCount, ConsumerGauges, CounterKey, Counters, histogram_names};
-use crate::protocol::client::STAGES;
 
 /// The first upper bound of a histogram's buckets. Each further one is twice as high.
 const BUCKET_NS_MIN: u64 = 50_000;
@@ -406,9 +406,10 @@ fn encode_times(out: &mut MetricEncoder<'_>, times: &[BucketCount]) -> fmt::Resu
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::metrics::{ConsumerGauges, Counters};
+
     use super::super::{Monitor, Phase};
     use super::{FAMILIES, render, render_text};
-    use crate::metrics::{ConsumerGauges, Counters};
 
     #[test]
     fn every_family_is_present_from_the_start() {

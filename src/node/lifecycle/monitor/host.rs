@@ -11,10 +11,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use tercet_core::base::ids::GroupId;
+use tercet_core::metrics::Counters;
+
 use crate::agent::counters::HostCounters;
-use crate::base::ids::GroupId;
 use crate::log::layout::{IDENTITY_NAME, group_dir};
-use crate::metrics::Counters;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A large directory is measured less often, so that this takes at most a thousandth of the time.
@@ -139,8 +140,9 @@ impl HostGauges {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::metrics::Counters;
+
     use super::{HostGauges, STUCK_SAMPLES, Totals};
-    use crate::metrics::Counters;
 
     #[test]
     fn free_space_is_that_of_the_data_directory() {

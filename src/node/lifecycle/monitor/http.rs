@@ -6,8 +6,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tercet_core::http::{Exchange, HttpServer, Limits, Request};
+
 use super::{Monitor, render, render_text};
-use crate::http::{Exchange, HttpServer, Limits, Request};
 use crate::lifecycle::NodeFailure;
 
 const LIMITS: Limits = Limits {

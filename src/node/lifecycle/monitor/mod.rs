@@ -17,9 +17,9 @@ use self::families::render_text;
 pub use self::families::{FAMILIES, Family, render};
 pub(super) use self::host::HostGauges;
 pub(super) use self::http::start as start_http;
-use crate::base::tls::ClientRefusal;
-use crate::base::units::counted;
-use crate::metrics::Counters;
+use tercet_core::base::tls::ClientRefusal;
+use tercet_core::base::units::counted;
+use tercet_core::metrics::Counters;
 
 /// A node can be without a leader for this long and still be ready. An election takes much less.
 const LEADERLESS_MS_MAX: u64 = 5_000;
@@ -149,8 +149,9 @@ impl Monitor {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::metrics::Counters;
+
     use super::{Monitor, Phase};
-    use crate::metrics::Counters;
 
     #[test]
     fn node_is_ready_once_it_has_caught_up() {

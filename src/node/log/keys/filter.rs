@@ -3,12 +3,11 @@
 //! A part has a split block Bloom filter with 16 bits for each key. About one part in 700 is read in vain. The keys are divided among 16
 //! *rows* of equal size, and each row lists all parts. So a search reads only one row.
 
+use tercet_core::base::bytes::ByteReader;
+use tercet_core::base::checksum::{crc32, mix64};
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::layout::layout;
 use twox_hash::XxHash3_64;
-
-use crate::base::bytes::ByteReader;
-use crate::base::checksum::{crc32, mix64};
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::layout::layout;
 
 pub(super) const ROWS: usize = 16;
 const BLOCK_BYTES: usize = 32;
@@ -222,6 +221,6 @@ mod tests {
 
     #[test]
     fn stored_filters_never_change() {
-        assert_eq!(crate::base::checksum::hash64(0, &encode_filter()), 10_900_447_543_803_762_913);
+        assert_eq!(tercet_core::base::checksum::hash64(0, &encode_filter()), 10_900_447_543_803_762_913);
     }
 }

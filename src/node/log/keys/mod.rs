@@ -12,9 +12,10 @@ use std::io::IoSlice;
 use std::path::PathBuf;
 
 pub use self::filter::{FilterDraft, KeyHash, KeyPart, KeyRow, Verdict};
+use tercet_core::base::ids::Offset;
+
 use self::filter::{ROWS, judge_row};
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
-use crate::base::ids::Offset;
 
 /// The directory of the filters, beside the segments.
 pub const KEYS_NAME: &str = "keys";

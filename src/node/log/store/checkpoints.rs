@@ -12,9 +12,10 @@ use std::io::IoSlice;
 use std::ops::Range;
 use std::sync::Arc;
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::LogBase;
+
 use super::LogStore;
-use crate::base::ids::LogIndex;
-use crate::entry::LogBase;
 use crate::log::checkpoint::{CheckpointRequest, choose_piece_bytes};
 use crate::log::checkpoint_writer::{CheckpointFile, Draft, Stage};
 use crate::log::disk::{Disk, DiskError, DiskErrorKind, DiskFile};

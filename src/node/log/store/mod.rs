@@ -26,6 +26,9 @@ use std::vec::Drain;
 
 pub use self::idle::IdleWork;
 pub use self::open::Recovered;
+use tercet_core::base::ids::{EntryId, LogIndex};
+use tercet_core::entry::Entry;
+
 use self::tail::TailState;
 use super::checkpoint_writer::Checkpoints;
 use super::disk::{Disk, DiskErrorKind};
@@ -47,8 +50,6 @@ use super::syncs::Syncs;
 use super::topic_counter::TopicCounter;
 use super::topics::{ListLimits, TOPICS_NAME, TopicLists};
 use super::watermark::Watermark;
-use crate::base::ids::{EntryId, LogIndex};
-use crate::entry::Entry;
 
 /// The result of [`LogStore::write_staged`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

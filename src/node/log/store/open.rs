@@ -20,9 +20,10 @@
 use std::io::IoSlice;
 use std::path::Path;
 
+use tercet_core::base::ids::{EntryId, LogIndex, Offset};
+use tercet_core::entry::{EntryView, LogStart};
+
 use super::{LogStore, TailState};
-use crate::base::ids::{EntryId, LogIndex, Offset};
-use crate::entry::{EntryView, LogStart};
 use crate::log::LogOptions;
 use crate::log::checkpoint_files::{CHECKPOINT_FREE, CHECKPOINT_TEMPORARY};
 use crate::log::checkpoint_writer::Checkpoints;

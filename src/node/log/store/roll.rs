@@ -18,8 +18,9 @@
 use std::io::IoSlice;
 use std::sync::Arc;
 
+use tercet_core::base::ids::LogIndex;
+
 use super::LogStore;
-use crate::base::ids::LogIndex;
 use crate::log::disk::{Disk, DiskError, DiskFile};
 use crate::log::error::LogError;
 use crate::log::layout::{SPARE_NAME, SegmentHeader, Slot, encode_head, segment_name};

@@ -3,8 +3,9 @@
 //! The file keeps old entries until new ones overwrite them. So it is deleted whenever old entries must be gone: before a truncation, an
 //! installation, a purge, and a trim that recycles no files. Each of these syncs the directory afterwards. Idle work then creates a new file.
 
+use tercet_core::base::ids::{EntryId, LogIndex};
+
 use super::LogStore;
-use crate::base::ids::{EntryId, LogIndex};
 use crate::log::disk::Disk;
 use crate::log::error::LogError;
 use crate::log::layout::TAIL_NAME;

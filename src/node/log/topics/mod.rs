@@ -14,16 +14,17 @@ mod transfer;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
+use tercet_core::base::checksum::crc32;
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::layout::layout;
+use tercet_core::entry::{EntryHeader, Place, TopicRow};
+
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::keys::{KEYS_NAME, KeyFilters};
 use super::layout::BLOCK_BYTES;
 use super::reader::{LogReader, ReadError};
 use super::topic_counter::CountedPart;
-use crate::base::checksum::crc32;
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::layout::layout;
-use crate::entry::{EntryHeader, Place, TopicRow};
 
 /// The directory of the lists, beside the segments.
 pub const TOPICS_NAME: &str = "topics";

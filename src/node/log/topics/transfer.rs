@@ -8,12 +8,13 @@
 //! A *place* is the boundary between two entries: index, offset and chain value. [`TopicLists::add_copy`] writes a list file.
 //! [`TopicLists::make_copy`] writes no file, but remembers its progress, and schedules a damaged list for deletion.
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::limits::NODES_MAX;
+use tercet_core::entry::{CopiedList, Place, TopicCounts};
+
 use super::{
     BLOCK_BYTES, CountedPart, Disk, DiskError, ListHeader, LogReader, ReadError, RequestedPart, TopicLists,
 };
-use crate::base::ids::{LogIndex, Offset};
-use crate::base::limits::NODES_MAX;
-use crate::entry::{CopiedList, Place, TopicCounts};
 
 impl<D: Disk> TopicLists<D> {
     /// The end of the newest list of deleted events that this node lacks, and has space for.

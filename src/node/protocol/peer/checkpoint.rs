@@ -2,10 +2,10 @@
 //!
 //! A checkpoint can be larger than a frame, so it is sent in chunks. This file encodes and checks one chunk.
 
-use crate::base::ids::{COUNTER_MAX, EntryId, GroupId, LogIndex, Offset, Term};
-use crate::entry::LogBase;
+use tercet_core::base::ids::{COUNTER_MAX, EntryId, GroupId, LogIndex, Offset, Term};
+use tercet_core::entry::LogBase;
+use tercet_core::protocol::frame::{Field, Fields, Frame, FrameWriter, kind, wire_struct};
 
-use super::super::frame::{Field, Fields, Frame, FrameWriter, kind, wire_struct};
 use super::{PeerError, PeerFrame};
 
 /// Most bytes of a checkpoint in one frame.

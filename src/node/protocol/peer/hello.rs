@@ -7,13 +7,12 @@
 //! An incarnation is *pinned* once it is the accepted one for its member. A *start* identifies one start of a node, so that peers can
 //! detect a data directory that was restored from an older copy.
 
-use crate::base::bytes::ByteWriter;
-use crate::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartId};
-use crate::base::limits::NODES_MAX;
-use crate::entry::Durability;
-
-use super::super::client::ADDRESS_BYTES_MAX;
-use super::super::frame::{
+use tercet_core::base::bytes::ByteWriter;
+use tercet_core::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartId};
+use tercet_core::base::limits::NODES_MAX;
+use tercet_core::entry::Durability;
+use tercet_core::protocol::client::ADDRESS_BYTES_MAX;
+use tercet_core::protocol::frame::{
     Field, Fields, FrameWriter, HelloFlags, Protocol, ProtocolError, ProtocolOffer, RefuseCode,
     TEXT_BYTES_MAX, kind, negotiate, wire_choice, wire_struct,
 };

@@ -26,13 +26,12 @@ pub use raft::{
 pub use repair::{CopyState, RepairMessage, encode_repair_header};
 pub use report::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport, Vote, VoteReport};
 
+use tercet_core::base::ids::{EntryId, GroupId};
+use tercet_core::entry::{Entry, EntryError};
+use tercet_core::protocol::frame::{Field, Fields, Frame, FrameError, ProtocolError, Variants, kind};
 use thiserror::Error;
 
-use crate::base::ids::{EntryId, GroupId};
-use crate::entry::{Entry, EntryError};
 use crate::raft::Message;
-
-use super::frame::{Field, Fields, Frame, FrameError, ProtocolError, Variants, kind};
 
 /// A decoded frame of the peer port.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,17 +3,17 @@
 //! The Raft core knows only the terms of entries. So an append has its own encoder and decoder: the entries follow unchanged in
 //! the frame's tail. The decoder verifies their checksums, order and chain values, and derives the terms from them.
 
-use crate::base::bytes::ByteWriter;
-use crate::base::ids::{COUNTER_MAX, EntryId, GroupId, LogIndex, Term};
-use crate::base::limits::FRAME_BYTES_MAX;
-use crate::entry::{ENTRY_BYTES_MIN, Entry, EntryError, EntryHeader};
-use crate::raft::{AppendOutcome, Message};
-
-use super::super::frame::{
+use tercet_core::base::bytes::ByteWriter;
+use tercet_core::base::ids::{COUNTER_MAX, EntryId, GroupId, LogIndex, Term};
+use tercet_core::base::limits::FRAME_BYTES_MAX;
+use tercet_core::entry::{ENTRY_BYTES_MIN, Entry, EntryError, EntryHeader};
+use tercet_core::protocol::frame::{
     FRAME_HEADER_BYTES, Field, Fields, Frame, FrameWriter, ProtocolError, Variants, kind, put_bool,
     wire_choice, wire_variants,
 };
+
 use super::{PeerError, PeerFrame};
+use crate::raft::{AppendOutcome, Message};
 
 /// Most entries in one append.
 pub const APPEND_ENTRIES_MAX: usize = 4096;

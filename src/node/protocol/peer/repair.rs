@@ -3,10 +3,10 @@
 //! A node asks a peer for a range of indexes. The peer replies with the entries, or says why it has none. This file only encodes and
 //! decodes; the repair agent writes the log.
 
-use crate::base::bytes::ByteWriter;
-use crate::base::ids::{GroupId, LogIndex};
+use tercet_core::base::bytes::ByteWriter;
+use tercet_core::base::ids::{GroupId, LogIndex};
+use tercet_core::protocol::frame::{Fields, Frame, FrameWriter, Variants, kind, wire_enum, wire_messages};
 
-use super::super::frame::{Fields, Frame, FrameWriter, Variants, kind, wire_enum, wire_messages};
 use super::raft::{check_entry_count, decode_entries_from};
 use super::{PeerError, PeerFrame};
 

@@ -3,14 +3,13 @@
 //! Most report a fact that only the sender knows: its clock, disk space, retention settings or the progress of its service. The
 //! others transfer archived events, topic lists and parts of snapshots. This file sends and stores nothing.
 
-use crate::base::bytes::ByteWriter;
-use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, StartId};
-use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
-use crate::base::service::ServiceCondition;
-use crate::entry::{CopiedList, Place, STATE_PART_BYTES_MAX, StatePart};
-
-use super::super::archive::{ArchiveReport, Piece, PieceRequest};
-use super::super::frame::{
+use tercet_core::base::bytes::ByteWriter;
+use tercet_core::base::ids::{GroupId, LogIndex, NodeId, Offset, StartId};
+use tercet_core::base::limits::PRODUCER_NAME_BYTES_MAX;
+use tercet_core::base::service::ServiceCondition;
+use tercet_core::entry::{CopiedList, Place, STATE_PART_BYTES_MAX, StatePart};
+use tercet_core::protocol::archive::{ArchiveReport, Piece, PieceRequest};
+use tercet_core::protocol::frame::{
     Field, Fields, FrameWriter, ProtocolError, Variants, kind, wire_messages, wire_struct,
 };
 

@@ -2,20 +2,20 @@ use std::assert_matches;
 
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
+use tercet_core::base::bytes::ByteWriter;
+use tercet_core::base::ids::{
+    COUNTER_MAX, ClusterId, EntryId, GroupId, Incarnation, LogIndex, NodeId, Offset, StartId, Term,
+};
+use tercet_core::entry::{CLUSTER_VERSION_MAX, Durability, Entry, LogBase, SealContext, encode_noop};
+use tercet_core::protocol::frame::{
+    FrameWriter, HelloFlags, Protocol, ProtocolError, ProtocolOffer, RefuseCode, kind, split_frame,
+};
 
 use super::{
     APPEND_ENTRIES_MAX, AppendHeader, CHECKPOINT_CHUNK_BYTES_MAX, CheckpointChunk, CopyState, KnownPeer,
     PeerError, PeerExpectation, PeerFrame, PeerHello, PeerHelloReply, RepairMessage, Report,
     RetentionSettings, decode_peer_frame, encode_append_header, encode_checkpoint_header, encode_message,
     encode_repair_header,
-};
-use crate::base::bytes::ByteWriter;
-use crate::base::ids::{
-    COUNTER_MAX, ClusterId, EntryId, GroupId, Incarnation, LogIndex, NodeId, Offset, StartId, Term,
-};
-use crate::entry::{CLUSTER_VERSION_MAX, Durability, Entry, LogBase, SealContext, encode_noop};
-use crate::protocol::frame::{
-    FrameWriter, HelloFlags, Protocol, ProtocolError, ProtocolOffer, RefuseCode, kind, split_frame,
 };
 use crate::raft::{AppendOutcome, Message};
 
@@ -191,7 +191,7 @@ fn reports_round_trip() {
         Report::DiskSpace(super::DiskSpace { free_bytes: 1 << 30, segment_bytes: 1 << 20 }),
         Report::Service(Box::new(super::ServiceReport {
             name: "n".repeat(255),
-            condition: crate::base::service::ServiceCondition::Refused,
+            condition: tercet_core::base::service::ServiceCondition::Refused,
             saver: Some(NodeId(3)),
             request: u64::MAX,
             ..Default::default()

@@ -1,7 +1,8 @@
 //! Checkpoints, for followers that need deleted entries (Raft paper, section 7).
 
+use tercet_core::base::ids::EntryId;
+
 use super::{accepted, append, drain, elect, i, id, members, n, node, rejected, t};
-use crate::base::ids::EntryId;
 use crate::raft::{AppendOutcome, LogOp, Message, ProgressState, Raft, Ready, Role};
 
 fn answers(ready: &Ready) -> Vec<(u64, u64)> {

@@ -1,7 +1,8 @@
 //! Simulated clusters of cores. A failed run prints its seed, and the same seed repeats the run.
 
+use tercet_core::base::prng::Prng;
+
 use super::harness::{Cluster, ELECTION, Faults};
-use crate::base::prng::Prng;
 use crate::raft::Role;
 
 struct Seed(u64);

@@ -1,9 +1,10 @@
 //! Elections (Raft paper, sections 5.1, 5.2, 5.4.1; thesis, section 9.6).
 
+use tercet_core::base::ids::{COUNTER_MAX, EntryId, LogIndex, NodeId, Term};
+
 use super::{
     append, drain, elect, i, id, log_of, members, n, node, restored, sets_election, t, terms, truncations,
 };
-use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, NodeId, Term};
 use crate::raft::{
     HardState, HardStateWrite, Message, Raft, RaftConfig, Restored, Role, TermRuns, TimerKind, TimerRequest,
 };

@@ -1,7 +1,8 @@
 //! Failover: known leader loss, repeated pre-votes, leadership transfers and stalled disks.
 
+use tercet_core::base::ids::{EntryId, NodeId};
+
 use super::{accepted, append, drain, elect, i, id, members, n, node, sets_election, t};
-use crate::base::ids::{EntryId, NodeId};
 use crate::raft::{Message, ProgressState, Raft, Role, TimerKind, TimerRequest, TransferError};
 
 fn pre_vote(term: u64, last: EntryId) -> Message {

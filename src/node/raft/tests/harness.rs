@@ -2,15 +2,17 @@
 //! links are cut. Writes take time, and a crash loses all or some of the unflushed ones. Each step is checked against
 //! the safety properties of the Raft paper (figure 3).
 
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Term};
+use tercet_core::base::prng::Prng;
+
 use super::{config, members, n};
-use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
-use crate::base::prng::Prng;
 use crate::raft::{
     AppendOutcome, HardState, HardStateWrite, LogOp, Membership, Message, Raft, Restored, Role, TermRuns,
     TimerKind, TimerRequest,
 };
-use std::collections::{BTreeMap, VecDeque};
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 pub(super) const HEARTBEAT: u64 = 10;
 pub(super) const ELECTION: u64 = 30;

@@ -1,8 +1,9 @@
 //! Compares `TermRuns` with a plain vector of terms.
 
+use tercet_core::base::ids::{EntryId, LogIndex, Term};
+use tercet_core::base::prng::Prng;
+
 use super::{i, t};
-use crate::base::ids::{EntryId, LogIndex, Term};
-use crate::base::prng::Prng;
 use crate::raft::TermRuns;
 
 fn compare(runs: &TermRuns, model: &[Term], base: usize) {

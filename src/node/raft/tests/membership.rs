@@ -1,7 +1,8 @@
 //! Changes of membership (PITFALLS 17, 30 to 33, 48), and leaders that are no longer voters.
 
+use tercet_core::base::ids::{EntryId, LogIndex};
+
 use super::{accepted, append, drain, elect, i, id, members, n, node, t};
-use crate::base::ids::{EntryId, LogIndex};
 use crate::raft::{
     ChangeError, HardState, Membership, MembershipLog, Message, PROMOTION_LAG_MAX, Raft, Restored, Role,
     TermRuns, TimerKind,

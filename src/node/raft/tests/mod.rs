@@ -15,11 +15,12 @@ mod reads;
 mod replication;
 mod unconfirmed_tail;
 
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Term};
+
 use super::{
     AppendOutcome, HardState, HardStateWrite, LogOp, Membership, Message, Raft, RaftConfig, Ready, Restored,
     TermRuns, TimerKind, TimerRequest,
 };
-use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
 
 pub(super) fn n(id: u16) -> NodeId {
     NodeId(id)

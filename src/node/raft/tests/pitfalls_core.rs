@@ -2,8 +2,9 @@
 
 use std::assert_matches;
 
+use tercet_core::base::ids::EntryId;
+
 use super::{accepted, append, drain, elect, i, id, log_of, members, n, node, rejected, restored, t};
-use crate::base::ids::EntryId;
 use crate::raft::{FinishedRead, HardState, Message, Raft, ReadAborted, Role, TimerKind};
 
 /// Node 1 led term 2 with entries 2 to 4 in flight. A leader of term 3 replaced them. Now node 1 leads again, in term

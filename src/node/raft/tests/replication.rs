@@ -1,9 +1,10 @@
 //! Replication and commit (Raft paper, sections 5.3 and 5.4.2).
 
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId};
+
 use super::{
     accepted, append, drain, elect, i, id, log_of, members, n, node, rejected, restored, t, truncations,
 };
-use crate::base::ids::{EntryId, LogIndex, NodeId};
 use crate::raft::{AppendOutcome, HardState, LogOp, Message, ProgressState, Raft, Ready, Role, TimerKind};
 
 fn outcome(raft: &mut Raft, message: Message) -> AppendOutcome {

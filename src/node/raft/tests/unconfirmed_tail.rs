@@ -2,8 +2,9 @@
 
 use std::assert_matches;
 
+use tercet_core::base::ids::EntryId;
+
 use super::{append, drain, i, id, members, n, restored, t};
-use crate::base::ids::EntryId;
 use crate::raft::{HardState, HardStateWrite, Message, Raft, Role, TimerKind, unknown_tail};
 
 /// A node of `voters` in term 2 whose log has entries 1 to 3 (term 1) and whose unconfirmed tail is `tail`.

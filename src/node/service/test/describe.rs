@@ -1,6 +1,6 @@
 //! Describes events and their differences in one line.
 
-use crate::entry::{DEAD_LETTER_SUFFIX, EventView, LETTER_ERROR_ATTRIBUTE};
+use tercet_core::entry::{DEAD_LETTER_SUFFIX, EventView, LETTER_ERROR_ATTRIBUTE};
 
 const SHOWN_BYTES_MAX: usize = 200;
 

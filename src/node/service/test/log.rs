@@ -7,14 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::output::ServiceOutput;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{Offset, Sequence};
-use crate::client::{Error, Event, StoredEvent};
-use crate::entry::{
+use tercet_client::{Error, Event, StoredEvent};
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{Offset, Sequence};
+use tercet_core::entry::{
     ClockTimes, DueClock, EntryHeader, EventParts, EventView, ID_ATTRIBUTE, RowChange, Signature,
     TIMERS_PRODUCER, check_id, check_key, checked_events, encode_event, set_sequences,
 };
+
+use super::output::ServiceOutput;
 use crate::service::{Place, to_stored};
 use crate::tables::Tables;
 

@@ -23,15 +23,16 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_client::{Error, Event, check_service_name};
+use tercet_core::base::ids::Sequence;
+use tercet_core::base::limits::QUERY_BYTES_MAX;
+use tercet_core::entry::REPLY_ATTRIBUTE;
+use tercet_core::protocol::client::{ReplyKind, ReplyView};
+
 use self::log::{Log, LoggedEvent, Published};
 use self::repeat::{Repetition, Step};
 use self::replay::Replayed;
 use super::{Adapter, Service};
-use crate::base::ids::Sequence;
-use crate::base::limits::QUERY_BYTES_MAX;
-use crate::client::{Error, Event, check_service_name};
-use crate::entry::REPLY_ATTRIBUTE;
-use crate::protocol::client::{ReplyKind, ReplyView};
 
 /// The maximum number of timers that are both set and fired at one instant.
 const IMMEDIATE_TIMERS_MAX: u64 = 10_000;
@@ -138,7 +139,7 @@ impl<S: Service> ServiceTest<S> {
         }
     }
 
-    /// [Publishes](Self::publish) the put of a row, such as a [lock](crate::client::Table::lock) that a program has taken.
+    /// [Publishes](Self::publish) the put of a row, such as a [lock](tercet_client::Table::lock) that a program has taken.
     #[track_caller]
     pub fn put(&mut self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Vec<ServiceOutput> {
         Event::with_row(table, key.as_ref(), Some(value.as_ref()), |event| self.publish(event))
@@ -153,7 +154,7 @@ impl<S: Service> ServiceTest<S> {
     /// Like [`publish`](Self::publish), but returns the service's reply too. A request with a known id gets the first reply again.
     ///
     /// # Errors
-    /// Those of a [`Caller`](crate::client::Caller): the event is not valid, or `apply` has returned an error.
+    /// Those of a [`Caller`](tercet_client::Caller): the event is not valid, or `apply` has returned an error.
     pub fn call(&mut self, event: Event<'_>) -> Result<ServiceReply, Error> {
         let sequence = self.log.next_sequence();
         let mark = sequence.to_string();

@@ -1,6 +1,6 @@
 //! The results of a service, as a test gets them.
 
-use crate::entry::EventView;
+use tercet_core::entry::EventView;
 
 /// An event that a service has published in a [`ServiceTest`](crate::service::ServiceTest).
 ///
@@ -43,7 +43,7 @@ impl ServiceOutput {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ServiceReply {
-    /// The bytes that the service has passed to [`Outputs::reply`](crate::client::Outputs::reply).
+    /// The bytes that the service has passed to [`Outputs::reply`](tercet_client::Outputs::reply).
     pub body: Vec<u8>,
     /// The offset of the request.
     pub offset: u64,

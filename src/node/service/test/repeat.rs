@@ -6,12 +6,13 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use tercet_core::base::ids::Sequence;
+use tercet_core::entry::checked_events;
+use tercet_core::protocol::client::ReplyKind;
+
 use super::describe::{contrast, contrast_outputs, describe_event, quote};
 use super::log::LoggedEvent;
 use super::short::{ShortReader, ShortWriter};
-use crate::base::ids::Sequence;
-use crate::entry::checked_events;
-use crate::protocol::client::ReplyKind;
 use crate::service::{Adapter, Service, WriteState};
 
 /// Each restart costs the size of the state. Events and queries each have this limit.

@@ -3,12 +3,13 @@
 //! From cluster version 10 on, each chain has a header, and each row its sum. Older checkpoints have only rows without sums, ordered by
 //! producer. In both formats, the rows fill the rest of the checkpoint.
 
+use tercet_core::base::bytes::{ByteReader, ByteWriter};
+use tercet_core::base::ids::Offset;
+use tercet_core::base::layout::{LayoutError, layout};
+use tercet_core::entry::validate_topic;
+
 use super::row::IdRow;
 use super::table::{IdTable, Owner, Unvisited};
-use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::Offset;
-use crate::base::layout::{LayoutError, layout};
-use crate::entry::validate_topic;
 
 const PRODUCER: u8 = 0;
 const TOPIC: u8 = 1;

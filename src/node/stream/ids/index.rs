@@ -4,9 +4,9 @@ use std::hash::{BuildHasher, RandomState};
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
+use tercet_core::base::prefetch::prefetch;
 
 use super::row::{IdKey, IdRow, Original};
-use crate::base::prefetch::prefetch;
 
 /// Finds the place of a row by its key. It stores only the places, to be small. It is never iterated,
 /// so its order has no effect.

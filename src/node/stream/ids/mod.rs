@@ -24,9 +24,10 @@ pub(super) use self::pending::PendingIds;
 pub use self::row::{HashedId, IdKey, Original, id_key};
 pub(super) use self::row::{IdEvent, IdRow};
 pub(super) use self::table::{CountLimits, IdLimits, IdTable};
+use tercet_core::base::ids::{Offset, ProducerId, Sequence};
+use tercet_core::entry::{EventsView, IdRule, IdRules, Signature, raw_events};
+
 use self::table::{DEFAULT_POOL, Owner};
-use crate::base::ids::{Offset, ProducerId, Sequence};
-use crate::entry::{EventsView, IdRule, IdRules, Signature, raw_events};
 
 /// An event with an id at its place in the log.
 #[derive(Clone, Copy)]

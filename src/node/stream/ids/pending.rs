@@ -4,9 +4,10 @@
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
+use tercet_core::base::ids::Offset;
+
 use super::index::Index;
 use super::row::{IdKey, IdRow, Original};
-use crate::base::ids::Offset;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct PendingId {

@@ -4,11 +4,10 @@
 //! no topic, for a repetition that writes elsewhere.
 
 use sha2::{Digest, Sha256};
-
-use crate::base::checksum::fold64;
-use crate::base::ids::{COUNTER_MAX, Offset, ProducerId, Sequence};
-use crate::base::layout::layout;
-use crate::entry::{
+use tercet_core::base::checksum::fold64;
+use tercet_core::base::ids::{COUNTER_MAX, Offset, ProducerId, Sequence};
+use tercet_core::base::layout::layout;
+use tercet_core::entry::{
     Content, ID_ATTRIBUTE, SUM_ATTRIBUTE, Signature, TopicAndId, WRITES_ATTRIBUTE, raw_events,
 };
 

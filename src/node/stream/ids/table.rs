@@ -17,10 +17,11 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use tercet_core::base::ids::{Offset, ProducerId};
+use tercet_core::entry::IdRules;
+
 use super::row::{IdEvent, IdKey, IdRow, Original};
 use super::rows::{Chain, Rows};
-use crate::base::ids::{Offset, ProducerId};
-use crate::entry::IdRules;
 
 /// Each entry forgets at most this many ids besides those that it replaces, so that it causes no pause.
 const FORGOTTEN_PER_ENTRY_MAX: usize = 1024;

@@ -1,11 +1,12 @@
 //! Tests of the table alone. The simulator checks its promises with whole nodes.
 
+use tercet_core::base::bytes::ByteReader;
+use tercet_core::base::ids::{Offset, ProducerId, Sequence};
+use tercet_core::base::prng::Prng;
+use tercet_core::entry::{IdRules, TopicAndId};
+
 use super::table::{DEFAULT_POOL, Owner};
 use super::{CountLimits, IdLimits, IdRow, IdTable, IdsEnd, PendingIds, id_key};
-use crate::base::bytes::ByteReader;
-use crate::base::ids::{Offset, ProducerId, Sequence};
-use crate::base::prng::Prng;
-use crate::entry::{IdRules, TopicAndId};
 
 fn row(id: u64, offset: u64, producer: ProducerId) -> IdRow {
     let key = id_key(TopicAndId { topic: b"t", id: &id.to_le_bytes() });

@@ -7,9 +7,10 @@
 //! The `classify` functions change nothing. The `stage` functions record what the leader's next entries will contain. They change
 //! only the *overlay*, which has the leader's uncommitted changes to the producers' table.
 
+use tercet_core::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
+use tercet_core::entry::Signature;
+
 use super::Producers;
-use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::entry::Signature;
 use crate::stream::ids::{FullPool, HashedId, IdEvent, IdLimits, IdPlace, Original};
 use crate::stream::overlay::{Pending, PendingSequence};
 

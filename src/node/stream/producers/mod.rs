@@ -22,6 +22,11 @@ use thiserror::Error;
 pub use self::admit::Admit;
 pub use self::open::{OpenError, OpenPlan};
 pub use self::queries::{KnownProducer, StoredService, TABLES_NAME};
+use tercet_core::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
+use tercet_core::entry::{
+    AdvanceItem, EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer, Proof, StatePart,
+};
+
 use super::clock_steps::ClockSteps;
 use super::consumer_state::ConsumerState;
 use super::groups::{Groups, ProducerRuns, last_positions, sum_terms};
@@ -30,10 +35,6 @@ use super::log_state::LogState;
 use super::overlay::{AppendedAt, Overlay, Pending};
 use super::producer_table::{BrokenRule, InvalidEvent, OpenOutcome, ProducerTable};
 use super::term_starts::TermStarts;
-use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::entry::{
-    AdvanceItem, EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer, Proof, StatePart,
-};
 
 /// The result of a committed `open_producer` entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

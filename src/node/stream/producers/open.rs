@@ -7,11 +7,11 @@
 //! Opening a name creates its producer, or increases its epoch. `overlay` has the uncommitted changes, and `tail()` has the limits
 //! and the log time at the end of the log. An *anonymous* producer has a random name that will not be used again.
 
+use tercet_core::base::ids::{Epoch, ProducerId};
+use tercet_core::entry::OpenProducer;
 use thiserror::Error;
 
 use super::Producers;
-use crate::base::ids::{Epoch, ProducerId};
-use crate::entry::OpenProducer;
 use crate::stream::log_state::LogState;
 use crate::stream::producer_table::{EXPIRED_PER_ENTRY_MAX, Producer};
 

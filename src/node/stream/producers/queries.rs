@@ -11,10 +11,11 @@
 
 use std::ops::Range;
 
+use tercet_core::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::{Binding, Proof, SumMark};
+
 use super::Producers;
-use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::base::service::ServiceKind;
-use crate::entry::{Binding, Proof, SumMark};
 use crate::stream::ids::IdUsage;
 use crate::stream::log_state::TablesRow;
 use crate::stream::producer_table::DispensableCounts;

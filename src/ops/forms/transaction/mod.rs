@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 pub use self::parse::{JSON_BYTES_MAX, parse};
-use crate::client::{Cluster, Committed, Error, Event, Timing, Transaction, explain_direct_write};
-use crate::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
+use tercet_client::{Cluster, Committed, Error, Event, Timing, Transaction, explain_direct_write};
+use tercet_core::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
+
 use crate::import::event::id_prefix;
 use crate::import::republished;
 

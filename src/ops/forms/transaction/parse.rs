@@ -8,11 +8,11 @@ use std::marker::PhantomData;
 
 use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use tercet_client::{Due, DueTime, Event, Transaction};
+use tercet_core::base::limits::{CONDITIONS_MAX, ID_BYTES_MAX, WRITES_MAX};
+use tercet_core::base::text::{BYTE_ORDER_MARK, as_text};
+use tercet_core::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE};
 
-use crate::base::limits::{CONDITIONS_MAX, ID_BYTES_MAX, WRITES_MAX};
-use crate::base::text::{BYTE_ORDER_MARK, as_text};
-use crate::client::{Due, DueTime, Event, Transaction};
-use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE};
 use crate::forms::place::parse_due_time;
 use crate::forms::values::parse_delay;
 use crate::import::event::{Value, choose_bytes, decode_attributes, explain_json_error, read_attributes};

@@ -9,6 +9,11 @@
 use std::fmt;
 
 use serde_json::{Value, json};
+use tercet_client::{Error, NodeStatus};
+use tercet_core::base::document::Document;
+use tercet_core::base::units::{duration_text, show_ns, size_text};
+use tercet_core::entry::Durability;
+use tercet_core::protocol::client::NodeRole;
 
 use super::archive::{check_archive, check_restore_rule};
 use super::archive_writes::check_archive_writes;
@@ -17,11 +22,6 @@ use super::service::check_service;
 use super::standbys::{self, check_standbys, count_first_site, is_standby};
 use super::tables::check_tables;
 use super::{Finding, Row, finding};
-use crate::base::document::Document;
-use crate::base::units::{duration_text, show_ns, size_text};
-use crate::client::{Error, NodeStatus};
-use crate::entry::Durability;
-use crate::protocol::client::NodeRole;
 
 const HANGING_DISK: &str = "the disk finishes no writes";
 /// A disk is slow if its average flush takes this long, or half an election timeout if that is shorter.

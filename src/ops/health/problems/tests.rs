@@ -2,9 +2,10 @@
 
 use std::time::SystemTime;
 
+use tercet_client::{Error, NodeStatus};
+use tercet_core::protocol::client::NodeRole;
+
 use super::{Problem, Row, find_problems};
-use crate::client::{Error, NodeStatus};
-use crate::protocol::client::NodeRole;
 use crate::sample_status::status;
 
 fn rows(nodes: Vec<NodeStatus>) -> Vec<Row> {

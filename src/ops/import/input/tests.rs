@@ -1,8 +1,9 @@
 use std::io::{self, Read};
 use std::sync::mpsc::channel;
 
+use tercet_core::base::limits::EVENT_BODY_BYTES_MAX;
+
 use super::{Input, InputEnd, Next, Rules};
-use crate::base::limits::EVENT_BODY_BYTES_MAX;
 
 /// Returns one piece per read.
 struct Pieces(Vec<Vec<u8>>);

@@ -18,12 +18,13 @@ use std::time::Duration;
 
 use self::response::{RESPONSE_BYTES_MAX, Response};
 pub use self::stream::TopicReader;
+use tercet_client::Client;
+
 use self::stream::{ActiveReader, Cursor, Member, Stream};
 use super::account::{Account, read_error};
 use super::ends::UPDATE_INTERVAL;
 use super::{Gateway, SubscriberKey, count, gaps};
 use crate::budget::Share;
-use crate::client::Client;
 use crate::kafka::wire::response::Fetched;
 use crate::kafka::wire::{BatchWriter, Code, Fetch, Partition, PartitionId};
 

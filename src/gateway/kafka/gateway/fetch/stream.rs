@@ -5,17 +5,18 @@
 
 use std::time::Duration;
 
+use tercet_client::{Change, Error, StoredEvent, Subscriber};
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::{DEAD_LETTER_ATTRIBUTE, KEY_ATTRIBUTE, RowChange};
+use tercet_ops::pool::Permit;
+
 use super::response::Response;
-use crate::base::ids::LogIndex;
-use crate::client::{Change, Error, StoredEvent, Subscriber};
-use crate::entry::{DEAD_LETTER_ATTRIBUTE, KEY_ATTRIBUTE, RowChange};
 use crate::kafka::gateway::SubscriberKey;
 use crate::kafka::gateway::account::{Account, read_error};
 use crate::kafka::gateway::gaps::Gaps;
 use crate::kafka::gateway::partitions::Router;
 use crate::kafka::gateway::warnings::bad_answer;
 use crate::kafka::wire::{BatchWriter, Code, Record};
-use crate::ops::pool::Permit;
 
 /// A partition that is further ahead gets a stream of its own, or it would wait too long for the others.
 const DISTANCE_MAX: u64 = 1 << 17;

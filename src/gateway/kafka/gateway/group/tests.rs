@@ -1,7 +1,8 @@
 use std::time::Duration;
 
+use tercet_core::base::prng::Prng;
+
 use super::Group;
-use crate::base::prng::Prng;
 use crate::kafka::wire::response::{Joined, Member};
 use crate::kafka::wire::{Caller, Code, Join};
 

@@ -13,12 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use tercet_client::{Client, Error, Readable};
+use tercet_core::base::text::shown;
+
 use super::checks::CHECK_CLIENT_ID;
 use super::inbox::{Inbox, InboxError, Received, SMALL_BYTES};
 use super::socket::{ListenCert, Socket};
-use crate::base::text::shown;
 use crate::budget::Share;
-use crate::client::{Client, Error, Readable};
 use crate::kafka::gateway::account::Account;
 use crate::kafka::gateway::fetch::Fetching;
 use crate::kafka::gateway::list_offsets::list_offsets;

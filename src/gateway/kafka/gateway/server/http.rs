@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tercet_client::Error;
+use tercet_core::http::{HttpServer, Limits};
+use tercet_core::net::BindError;
+
 use super::Server;
-use crate::client::Error;
-use crate::http::{HttpServer, Limits};
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::coordinator::GroupCounts;
-use crate::net::BindError;
 
 const LIMITS: Limits = Limits {
     connections_max: 32,

@@ -6,7 +6,8 @@
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-use crate::base::units::size_text;
+use tercet_core::base::units::size_text;
+
 use crate::budget::{Budget, Share};
 
 /// This much of a request needs no share of the budget.

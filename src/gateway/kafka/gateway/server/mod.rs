@@ -21,11 +21,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tercet_core::http::HttpServer;
 
 use self::socket::ListenCert;
 use super::warnings::warn;
 use super::{BadOptions, Gateway};
-use crate::http::HttpServer;
 
 /// Limits of a process often count the whole stack of each thread.
 const STACK_BYTES: usize = 512 << 10;

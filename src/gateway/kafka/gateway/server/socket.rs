@@ -13,8 +13,7 @@ use std::time::Duration;
 use rustix::net::{RecvFlags, recv};
 use rustls::{ServerConfig, ServerConnection};
 use socket2::{SockRef, TcpKeepalive};
-
-use crate::net::{BindError, CredentialsError, bind_listener, read_server_config};
+use tercet_core::net::{BindError, CredentialsError, bind_listener, read_server_config};
 
 /// A write fails if the client reads nothing for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);

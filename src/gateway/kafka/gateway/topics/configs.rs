@@ -8,12 +8,13 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::entry::FOREVER_NS;
+
 use super::retention::Retention;
 use super::rules::Keep;
 use super::settings::{self, CLEANUP_POLICY, DEFAULT_POLICY, RETENTION_BYTES, RETENTION_MS};
 use super::{Answers, changed_meanwhile};
-use crate::base::clock::NS_PER_MS;
-use crate::entry::FOREVER_NS;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs};
 use crate::kafka::gateway::created::TopicSettings;

@@ -6,11 +6,12 @@
 //!
 //! No entry of the log can do all steps. The row stays until the last step, so a request that has failed can be repeated.
 
+use tercet_client::{ConsumerStatus, Error};
+
 use super::erased::{erase, find_rows};
 use super::lookup::Lookup;
 use super::rules::stop_own_rule;
 use super::{Change, changed_meanwhile, unknown_topic};
-use crate::client::{ConsumerStatus, Error};
 use crate::kafka::gateway::account::Account;
 use crate::kafka::gateway::deletions::Deletion;
 use crate::kafka::gateway::ends::AGE_MAX;

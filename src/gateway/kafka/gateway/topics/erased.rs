@@ -6,9 +6,10 @@
 
 use std::sync::Arc;
 
-use crate::base::ids::Offset;
-use crate::client::{ArchiveChange, Cluster, Error, TableStatus};
-use crate::entry::LATER_PREFIX;
+use tercet_client::{ArchiveChange, Cluster, Error, TableStatus};
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::LATER_PREFIX;
+
 use crate::kafka::gateway::account::Account;
 use crate::kafka::gateway::created::has_no_conflict;
 use crate::kafka::gateway::deletions::{self, Deletion};

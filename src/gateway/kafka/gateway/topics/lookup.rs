@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tercet_client::Error;
+
 use super::unknown_topic;
-use crate::client::Error;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
 use crate::kafka::gateway::created::{Created, is_changelog};

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
+use tercet_client::Error;
+
 use super::Answers;
 use super::lookup::Lookup;
-use crate::client::Error;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs, TIMEOUT};
 use crate::kafka::gateway::created::{Created, is_changelog, is_lasting, is_state};

@@ -26,12 +26,13 @@ pub use self::erased::tidy_deletions;
 use self::lookup::Lookup;
 pub use self::metadata::metadata;
 pub use self::rules::{disown_rule, keep_earlier_topics, read_wanted_ages};
+use tercet_client::Error;
+use tercet_core::base::text::shown;
+
 use super::Gateway;
 use super::account::{Account, TIMEOUT};
 use super::created::is_lasting;
 use super::warnings::warn;
-use crate::base::text::shown;
-use crate::client::Error;
 use crate::kafka::wire::response::TopicResult;
 use crate::kafka::wire::{Code, Refusal, is_valid_topic};
 

@@ -8,10 +8,11 @@
 
 use std::time::Duration;
 
+use tercet_client::Error;
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::entry::{ArchiveRules, FOREVER_NS};
+
 use super::settings;
-use crate::base::clock::NS_PER_MS;
-use crate::client::Error;
-use crate::entry::{ArchiveRules, FOREVER_NS};
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
 use crate::kafka::gateway::created::TopicSettings;
 use crate::kafka::gateway::facts::Facts;

@@ -11,12 +11,13 @@
 
 use std::collections::BTreeMap;
 
+use tercet_client::{ArchiveChange, Cluster, Error};
+use tercet_core::base::text::shown;
+use tercet_core::base::units::days_text;
+use tercet_core::entry::{ArchiveRules, FOREVER_NS};
+
 use super::retention::{Retention, read_rules};
 use super::settings;
-use crate::base::text::shown;
-use crate::base::units::days_text;
-use crate::client::{ArchiveChange, Cluster, Error};
-use crate::entry::{ArchiveRules, FOREVER_NS};
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
 use crate::kafka::gateway::created::{CreatedTopics, TopicSettings, has_no_conflict};

@@ -4,9 +4,10 @@
 //! only tune how Kafka stores a topic, and programs send them unasked, so they pass. A value whose effect a client could miss is refused.
 //! These functions only compute, and their callers store the results.
 
-use crate::base::clock::NS_PER_MS;
-use crate::base::text::shown;
-use crate::entry::FOREVER_NS;
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::text::shown;
+use tercet_core::entry::FOREVER_NS;
+
 use crate::kafka::gateway::created::TopicSettings;
 use crate::kafka::wire::{Code, ConfigChange, ConfigChanges, Operation, Refusal};
 

@@ -4,10 +4,11 @@
 //! The producers' table is borrowed mutably only to track the progress of the encoding. Entries can be applied between two pieces,
 //! and the checkpoint still has one state: the first step encodes the producers, and notes which ids the later pieces must contain.
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{EntryId, GroupId};
+use tercet_core::entry::{LogBase, LogStart, WholeConfiguration};
+
 use crate::agent::batcher::context::Context;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{EntryId, GroupId};
-use crate::entry::{LogBase, LogStart, WholeConfiguration};
 use crate::log::checkpoint::{ImageWriter, PIECE_PAUSE_NS, choose_piece_bytes};
 use crate::log::{Checkpoint, CheckpointRequest};
 use crate::raft::TermRuns;

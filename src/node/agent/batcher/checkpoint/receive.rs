@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::base::ids::NodeId;
+use tercet_core::base::ids::NodeId;
+
 use crate::log::checkpoint::CHECKPOINT_BYTES_MAX;
 use crate::protocol::peer::CheckpointChunk;
 
@@ -38,9 +39,10 @@ impl CheckpointReceiver {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Offset, Term};
+    use tercet_core::entry::LogBase;
+
     use super::CheckpointReceiver;
-    use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, Term};
-    use crate::entry::LogBase;
     use crate::protocol::peer::CheckpointChunk;
 
     fn chunk(id: u64, position: u64) -> CheckpointChunk {

@@ -4,7 +4,7 @@
 //! time. With many ids, the node would then always be writing megabytes that have hardly changed. So after a large checkpoint, several
 //! segments and trims share the next one.
 
-use crate::base::clock::NS_PER_S;
+use tercet_core::base::clock::NS_PER_S;
 
 /// At most this many segments in a row get no checkpoint, because a start must read them.
 const SKIPPED_SEGMENTS_MAX: usize = 7;

@@ -12,12 +12,13 @@
 //!
 //! This file does no I/O. It changes [`DiskWatch`] and a counter, and reports each stall and recovery to the Raft core.
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::LogIndex;
+
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::log_tail::LogTail;
 use crate::agent::batcher::members::Members;
 use crate::agent::batcher::peers::Peers;
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::LogIndex;
 use crate::log::{DiskErrorKind, DiskProgress};
 use crate::raft::{Progress, Raft};
 
@@ -180,8 +181,9 @@ pub fn owes_old_entries(raft: &Raft, log: &LogTail, peers: &Peers) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::LogIndex;
+
     use super::DiskWatch;
-    use crate::base::ids::LogIndex;
     use crate::log::{DiskErrorKind, DiskProgress};
 
     #[test]

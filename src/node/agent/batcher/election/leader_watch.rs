@@ -7,9 +7,10 @@
 //!
 //! `leadership.rs` also asks the watch when to warn of a missing leader, and whether a pause of this node explains a lost leadership.
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{NodeId, Term};
+
 use crate::agent::batcher::context::Context;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{NodeId, Term};
 
 /// How long a node has no leader before it logs that, and how often it repeats it.
 pub const NO_LEADER_AFTER_NS: u64 = NS_PER_S;
@@ -235,8 +236,9 @@ impl LeaderWatch {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::clock::NS_PER_S;
+
     use super::{BACKOFF_NS, FalseElections};
-    use crate::base::clock::NS_PER_S;
 
     #[test]
     fn second_false_election_within_30_s_starts_backoff() {

@@ -5,8 +5,9 @@
 //! [`Patience`]: they grow after failed elections, and after elections that replaced a living leader. The timers of users are in
 //! `batcher/timers.rs`.
 
-use crate::base::clock::NS_PER_MS;
-use crate::base::prng::Prng;
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::prng::Prng;
+
 use crate::raft::{TimerKind, TimerRequest};
 use crate::settings::ElectionSettings;
 
@@ -151,8 +152,9 @@ impl RaftTimeouts {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::clock::NS_PER_MS;
+
     use super::{ElectionSettings, Patience, RaftTimeouts};
-    use crate::base::clock::NS_PER_MS;
     use crate::raft::{TimerKind, TimerRequest};
 
     #[test]

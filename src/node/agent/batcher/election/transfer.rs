@@ -4,13 +4,14 @@
 //! once would let publishers wait while the target catches up. [`LeadershipTransfer`] therefore holds one request, starts it when the
 //! target is nearly up to date, and gives up after a timeout.
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{LogIndex, NodeId};
+use tercet_core::protocol::client::{ServerMessage, TransferOutcome};
+
 use super::raft_timeouts::RaftTimeouts;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::rings::commands::ReplyTo;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{LogIndex, NodeId};
-use crate::protocol::client::{ServerMessage, TransferOutcome};
 use crate::raft::{ProgressState, Raft};
 
 /// The core starts the transfer once all but this many entries were sent to the target. Proposals stop meanwhile. With a slow
@@ -163,9 +164,10 @@ impl LeadershipTransfer {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::NodeId;
+    use tercet_core::protocol::client::TransferOutcome;
+
     use super::{Request, Step};
-    use crate::base::ids::NodeId;
-    use crate::protocol::client::TransferOutcome;
 
     #[test]
     fn transfer_starts_when_the_target_is_close_and_ends_with_a_leader() {

@@ -11,17 +11,18 @@
 
 use std::sync::Arc;
 
-use super::Members;
-use crate::agent::batcher::context::Context;
-use crate::agent::batcher::peers::Peers;
-use crate::base::ids::{Incarnation, LogIndex, NodeId, TERMS_SKIPPED};
-use crate::base::limits::NODES_MAX;
-use crate::entry::{
+use tercet_core::base::ids::{Incarnation, LogIndex, NodeId, TERMS_SKIPPED};
+use tercet_core::base::limits::NODES_MAX;
+use tercet_core::entry::{
     CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Configuration, Entry, Member, MemberAddresses, SealContext,
     encode_noop,
 };
-use crate::protocol::client::{ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow};
-use crate::protocol::frame::Protocol;
+use tercet_core::protocol::client::{ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow};
+use tercet_core::protocol::frame::Protocol;
+
+use super::Members;
+use crate::agent::batcher::context::Context;
+use crate::agent::batcher::peers::Peers;
 use crate::raft::{ChangeError, Membership, Progress, Raft};
 
 /// A configuration that the leader can propose.

@@ -5,9 +5,12 @@
 //!
 //! `Incarnation(0)` means that the configuration doesn't *name* the member's data directory yet (rule 13). This file writes no files.
 
-use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
-use crate::base::limits::ENTRY_BYTES_MAX;
-use crate::entry::{Configuration, Entry, Member, SealContext, WholeConfiguration, encode_configuration};
+use tercet_core::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
+use tercet_core::base::limits::ENTRY_BYTES_MAX;
+use tercet_core::entry::{
+    Configuration, Entry, Member, SealContext, WholeConfiguration, encode_configuration,
+};
+
 use crate::raft::{InForce, Membership, MembershipError, MembershipLog};
 
 /// The configuration in force and the committed one. All of them have the whole list of erasures.
@@ -161,9 +164,10 @@ pub fn recovery_after_rollback(configuration: &Configuration, node: NodeId) -> S
 
 #[cfg(test)]
 pub mod tests {
+    use tercet_core::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
+    use tercet_core::entry::{Configuration, Durability, Member};
+
     use super::{Own, membership_of, memberships_of, missing_voters};
-    use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
-    use crate::entry::{Configuration, Durability, Member};
     use crate::raft::InForce;
 
     const OWN: NodeId = NodeId(3);

@@ -4,12 +4,13 @@
 //! The *incarnation* identifies a data directory, and the *start* one run of a process on it. A *pin* is this node's durable record of
 //! both. This file compares a peer with the log and with its pin, stores new pins, and sends the verdict to the conductor.
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{LogIndex, NodeId};
+
 use super::Members;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::rings::commands::{ConductorNotice, Contact, ContactVerdict};
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{LogIndex, NodeId};
 
 /// A peer that is silent for this long no longer counts as sending. A running peer sends its clock every second.
 const SILENCE_NS_MAX: u64 = 2 * NS_PER_S;

@@ -9,13 +9,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use tercet_core::base::ids::{Incarnation, LogIndex, NodeId, StartId};
+use tercet_core::entry::{Configuration, Member};
+
 use super::Members;
 use super::contacts::decide_contact;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::rings::commands::{Contact, ContactVerdict, LogCommand};
-use crate::base::ids::{Incarnation, LogIndex, NodeId, StartId};
-use crate::entry::{Configuration, Member};
 use crate::log::{Pin, StoredHardState};
 use crate::raft::HardState;
 
@@ -203,9 +204,10 @@ fn linked_start(peer: NodeId, incarnation: Incarnation, peers: &Peers) -> StartI
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{Incarnation, LogIndex, NodeId, StartId};
+
     use super::HardStateWriter;
     use crate::agent::rings::commands::{Contact, PeerIdentity};
-    use crate::base::ids::{Incarnation, LogIndex, NodeId, StartId};
     use crate::log::{Pin, StoredHardState};
 
     #[test]
@@ -219,7 +221,7 @@ mod tests {
             incarnation,
             start,
             configuration_index: LogIndex(1),
-            protocol: crate::protocol::frame::Protocol::Current,
+            protocol: tercet_core::protocol::frame::Protocol::Current,
             process_tag: 0,
         };
         writer.write(Some(1), None);

@@ -24,6 +24,11 @@ pub use self::hard_state::{Pins, halt_core};
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tercet_core::base::address::Address;
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{Incarnation, LogIndex, NodeId, StartId, Term};
+use tercet_core::entry::{Configuration, Entry, Member, MemberAddresses};
+
 use self::configurations::{membership_of, missing_voters, recovery_after_rollback};
 use self::hard_state::HardStateWriter;
 use super::context::Context;
@@ -31,10 +36,6 @@ use super::peers::{Peer, Peers};
 use crate::agent::rings::DeliveryNotice;
 use crate::agent::rings::commands::{BatcherReply, ConductorNotice, DialError, Exclusion};
 use crate::agent::rings::control::Fatal;
-use crate::base::address::Address;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{Incarnation, LogIndex, NodeId, StartId, Term};
-use crate::entry::{Configuration, Entry, Member, MemberAddresses};
 use crate::log::StoredHardState;
 use crate::raft::{Membership, MembershipError, Raft};
 
@@ -511,12 +512,13 @@ fn describe_other_cluster(id: NodeId, others: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{EntryId, Incarnation, LogIndex, NodeId, StartId, Term};
+    use tercet_core::entry::encode_configuration;
+
     use super::configurations::{Configurations, tests::configuration};
     use super::{Members, Pins, REFUSED_LIMIT_NS};
     use crate::agent::batcher::log_tail::{LogPosition, LogTail};
     use crate::agent::batcher::recent_chains::RecentChains;
-    use crate::base::ids::{EntryId, Incarnation, LogIndex, NodeId, StartId, Term};
-    use crate::entry::encode_configuration;
     use crate::log::{Pin, StoredHardState};
 
     fn members(pins: Pins) -> Members {
@@ -524,7 +526,7 @@ mod tests {
         let id = EntryId::new(Term(0), LogIndex(1));
         let log = LogTail::new(LogPosition::START, Vec::new(), RecentChains::default(), 0, 0);
         let entry = encode_configuration(&log.next_context(id, 0, 0), &first).unwrap();
-        let committed = crate::entry::WholeConfiguration::read(&entry.view(), None).unwrap();
+        let committed = tercet_core::entry::WholeConfiguration::read(&entry.view(), None).unwrap();
         let configurations = Configurations::new(crate::raft::InForce::new(LogIndex(1), first), committed);
         let hard_state = StoredHardState { pins, ..StoredHardState::default() };
         Members::new(NodeId(3), Incarnation(7), configurations, hard_state, 0)

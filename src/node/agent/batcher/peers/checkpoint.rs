@@ -8,10 +8,11 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::{EntryId, Incarnation, LogIndex, Term};
+use tercet_core::entry::LogBase;
+
 use super::Peers;
 use crate::agent::rings::commands::SenderCommand;
-use crate::base::ids::{EntryId, Incarnation, LogIndex, Term};
-use crate::entry::LogBase;
 use crate::log::CheckpointRequest;
 use crate::protocol::peer::{CHECKPOINT_CHUNK_BYTES_MAX, CheckpointChunk};
 use crate::raft::{Progress, Raft};
@@ -157,9 +158,10 @@ impl Peers {
 mod tests {
     use std::assert_matches;
 
+    use tercet_core::base::ids::{EntryId, Incarnation, LogIndex, Offset, Term};
+    use tercet_core::entry::LogBase;
+
     use super::{CheckpointSender, Outgoing};
-    use crate::base::ids::{EntryId, Incarnation, LogIndex, Offset, Term};
-    use crate::entry::LogBase;
     use crate::protocol::peer::CHECKPOINT_CHUNK_BYTES_MAX;
 
     const INCARNATION: Option<Incarnation> = Some(Incarnation(7));

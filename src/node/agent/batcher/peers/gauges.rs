@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::ids::NodeId;
+use tercet_core::metrics::{Counters, Histogram, histogram_names};
+
 use crate::agent::counters::PeerCounters;
-use crate::base::ids::NodeId;
-use crate::metrics::{Counters, Histogram, histogram_names};
 
 /// The clock offset is the highest of this many samples, so that one delayed message doesn't distort it.
 const CLOCK_SAMPLES: usize = 3;

@@ -12,19 +12,20 @@ mod send;
 use std::collections::VecDeque;
 use std::ops::Deref;
 
+use tercet_core::base::clock::Clock;
+use tercet_core::base::ids::{LogIndex, NodeId, StartId};
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::Entry;
+use tercet_core::metrics::Counters;
+use tercet_core::protocol::archive::ArchiveReport;
+
 use self::checkpoint::CheckpointSender;
 use self::gauges::PeerGauges;
 use crate::agent::rings::BatcherPeerRings;
 use crate::agent::rings::commands::{
     CatchUpReply, DialError, LinkState, PeerIdentity, PeerMessage, SenderCommand,
 };
-use crate::base::clock::Clock;
-use crate::base::ids::{LogIndex, NodeId, StartId};
-use crate::base::service::ServiceKind;
-use crate::entry::Entry;
 use crate::log::ReadError;
-use crate::metrics::Counters;
-use crate::protocol::archive::ArchiveReport;
 use crate::protocol::peer::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport, VoteReport};
 
 /// The retention settings that a peer has sent last.
@@ -427,11 +428,12 @@ impl CatchUp {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Term};
+    use tercet_core::entry::{Entry, encode_noop};
+
     use super::{AckClock, CatchUp};
     use crate::agent::batcher::{LogPosition, RecentChains, log_tail::LogTail};
     use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply};
-    use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
-    use crate::entry::{Entry, encode_noop};
 
     fn reply(first: u64) -> CatchUpReply {
         let mut log = LogTail::new(LogPosition::START, Vec::new(), RecentChains::default(), 0, 0);

@@ -6,13 +6,14 @@
 //! Sending entries advances the peer's progress in the Raft core, and starts timing the peer's acknowledgement. It never changes the log. A
 //! *slot* is a peer's position in [`Peers`].
 
+use tercet_core::base::ids::{LogIndex, NodeId};
+use tercet_core::entry::Entry;
+
 use super::Peers;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::log_tail::LogTail;
 use crate::agent::batcher::members::Members;
 use crate::agent::rings::commands::{CatchUpPurpose, CatchUpRequest, SenderCommand};
-use crate::base::ids::{LogIndex, NodeId};
-use crate::entry::Entry;
 use crate::protocol::peer::Report;
 use crate::raft::{Message, SendPlan};
 

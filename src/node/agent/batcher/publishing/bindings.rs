@@ -4,16 +4,17 @@
 //! position past events that the state never gets. A rewind would add events twice. So the leader refuses both, unless the request
 //! says that an operator wants it: `Rebind` and `Rewind`. `states.rs` protects the rows.
 
+use tercet_core::base::ids::Offset;
+use tercet_core::base::limits::STORED_FILTER_BYTES_MAX;
+use tercet_core::base::shell::shell_word;
+use tercet_core::entry::{
+    Binding, OpenProducer, Passing, TopicFilter, consumer_of, encode_open_producer, validate_topic,
+};
+use tercet_core::protocol::client::{ConsumerBinding, Opening, RequestErrorCode, ServerMessage};
+
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
-use crate::base::ids::Offset;
-use crate::base::limits::STORED_FILTER_BYTES_MAX;
-use crate::base::shell::shell_word;
-use crate::entry::{
-    Binding, OpenProducer, Passing, TopicFilter, consumer_of, encode_open_producer, validate_topic,
-};
-use crate::protocol::client::{ConsumerBinding, Opening, RequestErrorCode, ServerMessage};
 
 /// Why a program with the `new` binding must not replace one with the `stored` binding.
 fn explain_mismatch(consumer: &str, stored: Binding<&str>, new: Binding<&str>) -> Option<String> {

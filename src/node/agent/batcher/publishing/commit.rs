@@ -6,6 +6,12 @@
 //! `reply_to_clients` also records how long the batches
 //! took to commit, which decides how early the next batches are sealed.
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::entry::Entry;
+use tercet_core::protocol::client::{
+    AdvanceOutcome, ChangeOutcome, ConsumerOpened, ProducerOpened, RequestErrorCode, ServerMessage,
+};
+
 use super::programs::Crashes;
 use super::states::States;
 use super::{Publishing, Waiter, Waiters, WaitingRequest, acknowledge};
@@ -13,11 +19,6 @@ use crate::agent::batcher::context::Context;
 use crate::agent::batcher::log_tail::{LogPosition, LogTail};
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, ReplyTo};
 use crate::agent::rings::control::Fatal;
-use crate::base::ids::LogIndex;
-use crate::entry::Entry;
-use crate::protocol::client::{
-    AdvanceOutcome, ChangeOutcome, ConsumerOpened, ProducerOpened, RequestErrorCode, ServerMessage,
-};
 use crate::stream::{Applied, ConsumerState, OpenError, Opened, Producers};
 
 impl Publishing {

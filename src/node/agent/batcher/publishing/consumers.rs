@@ -8,19 +8,20 @@
 //! the reply waits, and the producers' table has the outputs' sequences as uncommitted. Requests, refusals and closed connections are also
 //! noted in `programs.rs`, which counts crashes.
 
+use tercet_core::base::ids::{Epoch, Offset, ProducerId, Sequence};
+use tercet_core::entry::{
+    AdvanceItem, ConsumerPosition, EntryError, OpenProducer, PARTITIONS, PositionDetails, ProducerRef,
+    TopicFilter, checked_events, consumer_of, partition_name, split_partition,
+};
+use tercet_core::protocol::client::{
+    AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, PublishErrorCode, RequestErrorCode, ServerMessage,
+};
+
 use super::producers::consumer_row;
 use super::{Publishing, Query, WaitingRequest, accepts_events, release};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFrame, ReplyTo, Rows};
-use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::entry::{
-    AdvanceItem, ConsumerPosition, EntryError, OpenProducer, PARTITIONS, PositionDetails, ProducerRef,
-    TopicFilter, checked_events, consumer_of, partition_name, split_partition,
-};
-use crate::protocol::client::{
-    AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, PublishErrorCode, RequestErrorCode, ServerMessage,
-};
 use crate::stream::{Admit, KnownProducer};
 
 impl Publishing {

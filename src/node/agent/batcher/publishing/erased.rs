@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
+use tercet_core::entry::{DEAD_LETTER_SUFFIX, RETRY_SUFFIX, checked_events};
+
 use super::Publishing;
 use crate::agent::rings::commands::PublishFrame;
 use crate::archive::KeepFilter;
-use crate::entry::{DEAD_LETTER_SUFFIX, RETRY_SUFFIX, checked_events};
 
 impl Publishing {
     /// `None`: there are no erasures.

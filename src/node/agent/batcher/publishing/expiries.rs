@@ -9,16 +9,17 @@
 
 use std::collections::BTreeSet;
 
+use tercet_core::base::ids::{Epoch, Offset, Sequence};
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::{
+    ClockTimes, DueClock, EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER, checked_events,
+    delayed_attributes, set_sequences, target_topic,
+};
+
 use super::rows::hash_of;
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::PublishFrame;
-use crate::base::ids::{Epoch, Offset, Sequence};
-use crate::base::service::ServiceKind;
-use crate::entry::{
-    ClockTimes, DueClock, EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER, checked_events,
-    delayed_attributes, set_sequences, target_topic,
-};
 use crate::tables::Expiry;
 
 /// The question of this leader to its tables. At most one is open.

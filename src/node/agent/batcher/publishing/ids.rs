@@ -8,14 +8,15 @@
 //! This file adds events and used-up sequences to the open batch, and records them as uncommitted in the producers' table. It sends or
 //! queues the replies to duplicates. `refuse_frame` serves other files, for frames with or without ids.
 
+use tercet_core::base::ids::{LogIndex, Offset, Sequence};
+use tercet_core::base::units::duration_text;
+use tercet_core::entry::{EventView, checked_events, raw_events};
+use tercet_core::protocol::client::{AckKind, PublishErrorCode};
+
 use super::positions::Skip;
 use super::{Publishing, WaitingRequest, ack_run, acknowledge, refuse_events, release};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::PublishFrame;
-use crate::base::ids::{LogIndex, Offset, Sequence};
-use crate::base::units::duration_text;
-use crate::entry::{EventView, checked_events, raw_events};
-use crate::protocol::client::{AckKind, PublishErrorCode};
 use crate::stream::{Admit, FullPool, HashedId, Producers};
 
 impl Publishing {

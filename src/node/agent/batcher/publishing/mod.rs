@@ -33,6 +33,15 @@ use std::sync::Arc;
 pub use queries::Query;
 pub use waiters::WaitingRequest;
 
+use tercet_core::base::clock::Clock;
+use tercet_core::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
+use tercet_core::base::limits::EVENT_BYTES_MAX;
+use tercet_core::entry::{
+    ArchiveRules, BatchAccumulator, BatchLimits, Configuration, Entry, EventView, LogHistory, ProducerRef,
+    SealContext, next_checked,
+};
+use tercet_core::protocol::client::{AckKind, AckRun, ChangeOutcome, PublishErrorCode, ServerMessage};
+
 use self::expiries::ExpiryQuery;
 use self::pipeline::Pipeline;
 use self::positions::OpenPositions;
@@ -50,14 +59,6 @@ use crate::agent::rings::commands::{BatcherReply, ConnectionId, LogCommand, Publ
 use crate::agent::rings::control::Fatal;
 use crate::agent::service::AckedCalls;
 use crate::archive::KeepFilter;
-use crate::base::clock::Clock;
-use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
-use crate::base::limits::EVENT_BYTES_MAX;
-use crate::entry::{
-    ArchiveRules, BatchAccumulator, BatchLimits, Configuration, Entry, EventView, LogHistory, ProducerRef,
-    SealContext, next_checked,
-};
-use crate::protocol::client::{AckKind, AckRun, ChangeOutcome, PublishErrorCode, ServerMessage};
 use crate::stream::{Admit, HashedId, Opened, Producers};
 
 /// A publish frame that did not fit into its turn.

@@ -7,16 +7,17 @@
 //! Each partition is opened and then reset to the start. A failover can keep only the first of these entries, and the next request then
 //! copies their start. For that reason, a deletion must leave no partitions either: a worker would copy their old positions.
 
+use tercet_core::base::ids::{LogIndex, Offset, ProducerId};
+use tercet_core::entry::{
+    Binding, OpenProducer, PARTITIONS, Passing, encode_delete_producer, encode_open_producer, partition_name,
+};
+use tercet_core::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage};
+
 use super::producers::{check_name, consumer_row};
 use super::programs::Crashes;
 use super::{Publishing, WaitingRequest, accepts_events};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
-use crate::base::ids::{LogIndex, Offset, ProducerId};
-use crate::entry::{
-    Binding, OpenProducer, PARTITIONS, Passing, encode_delete_producer, encode_open_producer, partition_name,
-};
-use crate::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage};
 use crate::stream::{ConsumerState, KnownProducer};
 
 /// The committed state of a consumer that has a position.

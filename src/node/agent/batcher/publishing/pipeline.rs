@@ -5,7 +5,7 @@
 //!
 //! [`Pipeline`] only records recent commits and computes a time; `mod.rs` seals the batch.
 
-use crate::protocol::client::EventTimes;
+use tercet_core::protocol::client::EventTimes;
 
 /// The maximum number of small entries in one round trip.
 const DEPTH: u64 = 8;
@@ -46,8 +46,9 @@ impl Pipeline {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{NodeId, Offset};
+
     use super::{EventTimes, Pipeline};
-    use crate::base::ids::{NodeId, Offset};
 
     fn commit(
         pipeline: &mut Pipeline,

@@ -7,14 +7,15 @@
 //! On the leader, this file stages skipped sequences in the producers' overlay, and appends the entry. A full entry seals the open batch
 //! too.
 
+use tercet_core::base::ids::{Offset, ProducerId, Sequence};
+use tercet_core::entry::{
+    AdvanceItem, ConsumerPosition, EventView, POSITIONS_MAX, PositionDetails, encode_advance,
+};
+
 use super::waiters::Waiter;
 use super::{Publishing, WaitingRequest};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{ConnectionId, PublishFrame};
-use crate::base::ids::{Offset, ProducerId, Sequence};
-use crate::entry::{
-    AdvanceItem, ConsumerPosition, EventView, POSITIONS_MAX, PositionDetails, encode_advance,
-};
 
 /// The entry is sealed at this many waiters. The limit of positions isn't enough, because all duplicates of a publisher share one position.
 const WAITERS_MAX: usize = 1024;

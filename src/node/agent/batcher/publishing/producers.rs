@@ -12,17 +12,20 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{Offset, ProducerId};
+use tercet_core::base::limits::ABANDONED_AFTER_NS;
+use tercet_core::entry::{
+    OpenProducer, encode_delete_producer, encode_noop, encode_open_producer, validate_name,
+};
+use tercet_core::protocol::client::{
+    ConsumerRow, PRODUCERS_PAGE_MAX, ProducerRow, RequestErrorCode, ServerMessage,
+};
+
 use super::{Publishing, WaitingRequest, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, ReplyTo};
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{Offset, ProducerId};
-use crate::base::limits::ABANDONED_AFTER_NS;
-use crate::entry::{OpenProducer, encode_delete_producer, encode_noop, encode_open_producer, validate_name};
-use crate::protocol::client::{
-    ConsumerRow, PRODUCERS_PAGE_MAX, ProducerRow, RequestErrorCode, ServerMessage,
-};
 use crate::stream::{ConsumerState, KnownProducer, OpenError};
 
 /// Most producers that are deleted to make space for one.
@@ -38,7 +41,7 @@ struct WrongKind {
 
 /// Checks that a client may open this name.
 pub(super) fn check_name(name: &str) -> Result<(), &'static str> {
-    if name == crate::entry::TIMERS_PRODUCER {
+    if name == tercet_core::entry::TIMERS_PRODUCER {
         return Err("it belongs to the cluster's timers; choose another name");
     }
     validate_name(name).map_err(|_| "it is empty, too long or contains a control character")

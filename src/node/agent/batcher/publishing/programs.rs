@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{Offset, ProducerId};
+use tercet_core::protocol::client::Suspects;
+
 use crate::agent::rings::commands::ConnectionId;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{Offset, ProducerId};
-use crate::protocol::client::Suspects;
 
 /// A program begins with the event that ended the last one. So a crash counts only within this time after the start, or if the program has
 /// made no progress.

@@ -1,8 +1,9 @@
 //! Whether the tables take puts now. `service/` decides that, and publishing refuses the rows.
 
+use tercet_core::entry::{EventView, checked_events};
+use tercet_core::protocol::client::PublishErrorCode;
+
 use crate::agent::batcher::context::Refusal;
-use crate::entry::{EventView, checked_events};
-use crate::protocol::client::PublishErrorCode;
 use crate::tables::Tables;
 
 #[derive(Default)]

@@ -3,12 +3,13 @@
 //! A leader may have been replaced without knowing it, and would then answer with old data. So it asks the Raft core for a confirmation
 //! first (Raft's ReadIndex), which needs no entry. This file keeps the queries meanwhile.
 
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::Span;
+use tercet_core::protocol::client::{AdvanceOutcome, CommitAnswer, RequestErrorCode, ServerMessage};
+
 use super::Publishing;
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
-use crate::base::ids::Offset;
-use crate::entry::Span;
-use crate::protocol::client::{AdvanceOutcome, CommitAnswer, RequestErrorCode, ServerMessage};
 use crate::tables::ClientRead;
 
 /// Queries that wait at a time. More are answered with 'no leader'.

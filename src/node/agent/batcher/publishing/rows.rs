@@ -12,15 +12,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use tercet_core::base::checksum::hash64;
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{RowChange, checked_events, encode_begin_tables};
+use tercet_core::protocol::client::{Condition, PublishErrorCode};
+
 use super::Publishing;
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{ConnectionId, PublishFrame};
 use crate::agent::service::Question;
-use crate::base::checksum::hash64;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::Offset;
-use crate::entry::{RowChange, checked_events, encode_begin_tables};
-use crate::protocol::client::{Condition, PublishErrorCode};
 
 /// A condition that waits longer is refused for now. Otherwise such requests could take the memory of all publishers.
 const WAIT_NS_MAX: u64 = NS_PER_S;

@@ -8,16 +8,17 @@
 //! is a row can also begin the tables. Like a publisher's row, it is noted for the waiting conditions, and for the timers that are about
 //! to fire. It fences the consumer whose state it changes.
 
+use tercet_core::base::ids::{LogIndex, Offset, ProducerId};
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::{
+    Comparison, LogStart, OpenProducer, StatePart, checked_events, encode_comparison, encode_open_producer,
+    encode_state_part, validate_name,
+};
+
 use super::consumers::Outputs;
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::service::ServiceOutputs;
-use crate::base::ids::{LogIndex, Offset, ProducerId};
-use crate::base::service::ServiceKind;
-use crate::entry::{
-    Comparison, LogStart, OpenProducer, StatePart, checked_events, encode_comparison, encode_open_producer,
-    encode_state_part, validate_name,
-};
 
 impl Publishing {
     pub const fn service_position(&self) -> Offset {

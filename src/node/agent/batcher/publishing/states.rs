@@ -8,14 +8,15 @@
 
 use std::collections::BTreeMap;
 
-use super::Publishing;
-use crate::agent::batcher::context::Context;
-use crate::base::ids::{Offset, ProducerId};
-use crate::base::limits::BATCH_EVENTS_MAX;
-use crate::entry::{
+use tercet_core::base::ids::{Offset, ProducerId};
+use tercet_core::base::limits::BATCH_EVENTS_MAX;
+use tercet_core::entry::{
     Binding, CORRECTION_ATTRIBUTE, EntryKind, EntryView, EventView, OpenProducer, checked_events,
     consumer_of, encode_open_producer, raw_events,
 };
+
+use super::Publishing;
+use crate::agent::batcher::context::Context;
 use crate::stream::Producers;
 
 #[derive(Default)]

@@ -8,14 +8,15 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::{Offset, Sequence};
+use tercet_core::entry::{ProducerRef, checked_events, raw_events};
+use tercet_core::protocol::client::{AckKind, AckRun, Condition, PublishErrorCode};
+
 use super::ids::count_known_id;
 use super::positions::Skip;
 use super::{Publishing, WaitingRequest, accepts_events, ack_run, refuse_events, release};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{PublishFrame, Rows};
-use crate::base::ids::{Offset, Sequence};
-use crate::entry::{ProducerRef, checked_events, raw_events};
-use crate::protocol::client::{AckKind, AckRun, Condition, PublishErrorCode};
 use crate::stream::{Admit, HashedId};
 
 fn first_sequence(frame: &PublishFrame) -> Sequence {

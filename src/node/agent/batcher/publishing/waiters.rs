@@ -5,10 +5,11 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::protocol::client::{AckRun, ServerMessage};
+
 use super::programs::Crashes;
 use crate::agent::rings::commands::ConnectionId;
-use crate::base::ids::{LogIndex, Offset};
-use crate::protocol::client::{AckRun, ServerMessage};
 
 /// A client whose reply is due when an entry is committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,10 +121,11 @@ impl Waiters {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{LogIndex, Offset, ProducerId, Sequence};
+    use tercet_core::protocol::client::{AckKind, AckRun};
+
     use super::{Waiters, WaitingRequest};
     use crate::agent::rings::commands::ConnectionId;
-    use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence};
-    use crate::protocol::client::{AckKind, AckRun};
 
     const CONNECTION: ConnectionId = ConnectionId { slot: 0, generation: 0 };
 

@@ -3,8 +3,8 @@
 //! It does so only if a majority has archived more than itself. So each transfer lets the log be trimmed further, and leadership
 //! doesn't go round when the other nodes fail too.
 
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{NodeId, Offset};
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{NodeId, Offset};
 
 /// The archive retries each second, and a failure may be over by then.
 const PATIENCE_NS: u64 = 2 * NS_PER_S;

@@ -5,17 +5,19 @@
 //!
 //! Rules with the index zero mean that the cluster has never had any.
 
+use std::sync::Arc;
+
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{LogIndex, NodeId, Offset};
+use tercet_core::entry::{ArchiveRules, Configuration, FOREVER_NS, LogHistory, NEVER, Span};
+use tercet_core::protocol::archive::{ArchiveReport, Piece, PieceRequest};
+
 use super::facts::Facts;
 use super::{Action, Retention};
 use crate::agent::batcher::peers::PeerArchive;
 use crate::agent::rings::commands::{ArchiveTask, LogCommand};
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::entry::{ArchiveRules, Configuration, FOREVER_NS, LogHistory, NEVER, Span};
 use crate::log::DiskErrorKind;
-use crate::protocol::archive::{ArchiveReport, Piece, PieceRequest};
 use crate::protocol::peer::Report;
-use std::sync::Arc;
 
 /// Nodes report every second. An older report may hide damage that was found since.
 const REPORT_AGE_NS_MAX: u64 = 5 * NS_PER_S;

@@ -13,12 +13,13 @@
 use std::collections::VecDeque;
 use std::fmt;
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{LogIndex, NodeId, Offset};
+use tercet_core::base::units::{duration_text, size_text};
+use tercet_core::entry::{LogStart, Span};
+
 use super::voter_settings::describe_differences;
 use crate::agent::batcher::log_tail::LogTail;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::base::units::{duration_text, size_text};
-use crate::entry::{LogStart, Span};
 use crate::log::SegmentStart;
 use crate::protocol::peer::RetentionSettings;
 
@@ -377,9 +378,10 @@ impl Boundaries {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{COUNTER_MAX, LogIndex, Offset};
+    use tercet_core::entry::LogStart;
+
     use super::{Boundaries, Excess};
-    use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-    use crate::entry::LogStart;
     use crate::log::SegmentStart;
     use crate::protocol::peer::RetentionSettings;
 

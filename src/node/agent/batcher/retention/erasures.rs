@@ -11,10 +11,11 @@
 //! A member is *clean* of an erasure when neither its log files nor its archive have the events. The index of the dropped record is
 //! `history.forgotten`; zero means none.
 
+use tercet_core::base::ids::{LogIndex, NodeId, Offset};
+use tercet_core::entry::{ArchiveRules, Erasure};
+use tercet_core::protocol::archive::ArchiveReport;
+
 use crate::archive::ErasureLimits;
-use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::entry::{ArchiveRules, Erasure};
-use crate::protocol::archive::ArchiveReport;
 
 #[derive(Clone, Copy)]
 pub(super) struct Member<'a> {
@@ -140,11 +141,12 @@ fn forget_oldest(
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::entry::{FOREVER_NS, History, KeepRule, Keeping};
+
     use super::{
         ArchiveReport, ArchiveRules, Erasure, ErasureLimits, LogIndex, Member, NodeId, Obstacle, Offset, add,
         drop_obsolete,
     };
-    use crate::entry::{FOREVER_NS, History, KeepRule, Keeping};
 
     const LIMITS: ErasureLimits = ErasureLimits { records_max: 5, deletions_max: 0, recent: 2, lag: 2 };
 

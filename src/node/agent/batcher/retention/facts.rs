@@ -1,11 +1,12 @@
 //! What retention knows of the node and its peers. The batcher gathers these facts for each call.
 
+use tercet_core::base::ids::{LogIndex, NodeId};
+use tercet_core::entry::Configuration;
+
 use super::voter_settings::VoterLink;
 use crate::agent::batcher::log_tail::LogTail;
 use crate::agent::batcher::peers::{PeerArchive, PeerRetention};
 use crate::archive::ErasureLimits;
-use crate::base::ids::{LogIndex, NodeId};
-use crate::entry::Configuration;
 use crate::protocol::peer::{DiskSpace, RetentionSettings};
 use crate::raft::Raft;
 use crate::stream::Producers;

@@ -38,11 +38,12 @@ pub use topic_lists::{ListCopies, ReceivedList};
 pub use upkeep::LocalState;
 pub use voter_settings::VoterLink;
 
+use tercet_core::base::ids::NodeId;
+use tercet_core::entry::{Configuration, LogStart};
+
 use self::archives::Archives;
 use self::upkeep::Upkeep;
 use crate::agent::rings::commands::{ArchiveTask, LogCommand};
-use crate::base::ids::NodeId;
-use crate::entry::{Configuration, LogStart};
 use crate::log::ReservePlan;
 use crate::protocol::peer::Report;
 

@@ -2,16 +2,17 @@
 //!
 //! `limited` has the permissions of a restricted client.
 
+use tercet_core::base::clock::CLOCK_ERROR_NS_MAX;
+use tercet_core::base::ids::Offset;
+use tercet_core::base::limits::ENTRY_BYTES_MAX;
+use tercet_core::entry::{ArchiveRules, NEVER, Span, Stored};
+use tercet_core::protocol::archive::{ArchiveAnswer, MemberArchive, StoredAnswer, TopicPermissions};
+
 use super::Retention;
 use super::facts::Facts;
 use super::trims::join_settings;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ArchiveQuery, answer_clock_step};
-use crate::base::clock::CLOCK_ERROR_NS_MAX;
-use crate::base::ids::Offset;
-use crate::base::limits::ENTRY_BYTES_MAX;
-use crate::entry::{ArchiveRules, NEVER, Span, Stored};
-use crate::protocol::archive::{ArchiveAnswer, MemberArchive, StoredAnswer, TopicPermissions};
 use crate::stream::StepQuestion;
 
 /// The rules answer some questions. For the others, the reader must look at the files.

@@ -5,9 +5,10 @@
 //!
 //! To *pass* missing events means to skip them without an error.
 
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{NEVER, Passing, Span, partition_name, partitions_in};
+
 use super::Retention;
-use crate::base::ids::Offset;
-use crate::entry::{NEVER, Passing, Span, partition_name, partitions_in};
 use crate::stream::{ConsumerState, Producers};
 
 /// The missing events that one subscription may skip for all these consumers. None of them reads the events before its own position.
@@ -76,8 +77,9 @@ impl<'a> Readers<'a> {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::LogIndex;
+
     use super::{ConsumerState, Offset, Passing, join_passings};
-    use crate::base::ids::LogIndex;
 
     #[test]
     fn subscription_passes_only_what_all_its_partitions_do() {

@@ -3,9 +3,9 @@
 //! An archive can have gaps, for example after damage, so one end offset for each node would not be enough. Each report lists its gaps.
 //! From them follows how far the log may be trimmed, which events are lost, and whether a member may be removed.
 
-use crate::base::ids::Offset;
-use crate::entry::{NEVER, Span};
-use crate::protocol::archive::ArchiveReport;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{NEVER, Span};
+use tercet_core::protocol::archive::ArchiveReport;
 
 /// The parts of a span that fewer than `count` of these archives have.
 fn find_under_replicated(span: Span, reports: &[&ArchiveReport], count: usize) -> Vec<Span> {
@@ -69,8 +69,9 @@ pub(super) fn find_needed_copy(
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::protocol::archive::GAPS_MAX;
+
     use super::{ArchiveReport, NEVER, Offset, Span, compute_trim_bound, find_lost, find_needed_copy};
-    use crate::protocol::archive::GAPS_MAX;
 
     /// The last number is where its archive ends.
     fn report(ends: &[u64]) -> ArchiveReport {

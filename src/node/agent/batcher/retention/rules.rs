@@ -3,17 +3,19 @@
 //! The rules are part of the configuration, so each change is an entry at some [`Place`] of the log. Their *history* has the indexes of the
 //! last changes that removed events.
 
+use std::sync::Arc;
+
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{ArchiveRules, Configuration, Erasure, Span};
+use tercet_core::protocol::archive::{ArchiveChange, ErasureHash, join_selector};
+use tercet_core::protocol::client::RequestErrorCode;
+use tercet_core::protocol::erased::Erased;
+
 use super::archives::Archives;
 use super::facts::Facts;
 use super::{Retention, erasures, redundancy};
 use crate::agent::batcher::context::Refusal;
 use crate::archive::changes::{self, Keep, Place};
-use crate::base::ids::Offset;
-use crate::entry::{ArchiveRules, Configuration, Erasure, Span};
-use crate::protocol::archive::{ArchiveChange, ErasureHash, join_selector};
-use crate::protocol::client::RequestErrorCode;
-use crate::protocol::erased::Erased;
-use std::sync::Arc;
 
 /// A copy of the newest rules. It has a history, even if the stored rules are too old for one.
 fn copy_newest_rules(facts: &Facts<'_>) -> ArchiveRules {

@@ -4,7 +4,8 @@
 //! while its log still has space. Unless a majority has its whole reserve, the leader takes no events. So it keeps leading, and can commit
 //! a change of the rules. Then each archive borrows the reserve, to write its files again without the removed events.
 
-use crate::base::clock::NS_PER_S;
+use tercet_core::base::clock::NS_PER_S;
+
 use crate::log::{Borrower, DiskErrorKind, ReservePlan};
 
 /// The archive's part of the reserve holds its largest file, which is a merged one.

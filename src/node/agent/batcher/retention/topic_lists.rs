@@ -9,9 +9,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{NodeId, Offset};
-use crate::entry::{CopiedList, Place};
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{NodeId, Offset};
+use tercet_core::entry::{CopiedList, Place};
+
 use crate::protocol::peer::Report;
 
 /// A peer that makes no progress for this time has all the lists that it can get.

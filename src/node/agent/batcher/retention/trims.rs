@@ -5,13 +5,14 @@
 //!
 //! The offset `NEVER` means no bound.
 
+use tercet_core::base::ids::{NodeId, Offset};
+use tercet_core::entry::{ArchiveRules, FOREVER_NS, LogStart, NEVER, Span};
+
 use super::boundaries::Excess;
 use super::facts::{Facts, ServiceNeeds};
 use super::voter_settings::{VoterSettings, judge_voter};
 use super::{Retention, redundancy};
 use crate::agent::rings::commands::LogCommand;
-use crate::base::ids::{NodeId, Offset};
-use crate::entry::{ArchiveRules, FOREVER_NS, LogStart, NEVER, Span};
 use crate::protocol::peer::RetentionSettings;
 use crate::raft::Progress;
 

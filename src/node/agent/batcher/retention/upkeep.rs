@@ -7,14 +7,15 @@
 //!
 //! A node is *short* if its disk can't hold the whole reserve. During a *loan*, the archive or the log may use the reserve.
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::NodeId;
+
 use super::archive_transfer::{ArchiveTransfer, VoterArchive};
 use super::facts::Facts;
 use super::space::{Needs, Space, VoterDisks};
 use super::{Action, Retention};
 use crate::agent::batcher::log_tail::LogTail;
 use crate::agent::rings::commands::LogCommand;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::NodeId;
 use crate::log::{DiskErrorKind, PurgeRequest};
 use crate::protocol::peer::DiskSpace;
 

@@ -3,10 +3,11 @@
 //!
 //! A voter that restarts must still count, but a dead one could fill the disks of the others. So an absent voter counts for 30 seconds.
 
+use tercet_core::base::clock::NS_PER_S;
+use tercet_core::base::ids::{NodeId, StartId};
+use tercet_core::base::units::{duration_text, size_text};
+
 use crate::agent::batcher::peers::PeerRetention;
-use crate::base::clock::NS_PER_S;
-use crate::base::ids::{NodeId, StartId};
-use crate::base::units::{duration_text, size_text};
 use crate::protocol::peer::RetentionSettings;
 
 /// A voter counts for this long after its last message, so that nothing is deleted because it restarts.
@@ -81,9 +82,10 @@ pub fn describe_differences(voters: &[(NodeId, RetentionSettings)], in_force: &R
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::clock::NS_PER_S;
+    use tercet_core::base::ids::{NodeId, StartId};
+
     use super::{ABSENCE_NS_MAX, PeerRetention, VoterLink, VoterSettings, describe_differences, judge_voter};
-    use crate::base::clock::NS_PER_S;
-    use crate::base::ids::{NodeId, StartId};
     use crate::protocol::peer::RetentionSettings;
 
     const fn start(count: u64) -> StartId {

@@ -3,12 +3,13 @@
 //! Only the leader's service replies. So a call that it can't answer is refused before it enters the log, and the caller repeats it. That
 //! may be at another leader, because a leader without a working service transfers its leadership.
 
+use tercet_core::base::service::ServiceCondition;
+use tercet_core::base::text::shown;
+use tercet_core::entry::Proof;
+use tercet_core::protocol::client::PublishErrorCode::{self, NoService, ServiceNotReady};
+
 use super::{Services, View};
 use crate::agent::batcher::context::Refusal;
-use crate::base::service::ServiceCondition;
-use crate::base::text::shown;
-use crate::entry::Proof;
-use crate::protocol::client::PublishErrorCode::{self, NoService, ServiceNotReady};
 
 impl Services {
     pub fn obstacle_to_calls(&mut self, name: &str, view: &View<'_>) -> Option<Refusal<PublishErrorCode>> {

@@ -9,17 +9,18 @@
 //!
 //! The *saver* is the node that takes the snapshot. A service's *claim* is the log that it needs, and the size of its next snapshot.
 
+use tercet_core::base::checksum::fold64;
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::NodeId;
+use tercet_core::base::service::{ServiceCondition, ServiceKind};
+use tercet_core::entry::{Entry, StatePart};
+
 use super::local::LocalService;
 use super::save::SnapshotPart;
 use super::space::{GROWTH_FACTOR, LogClaim, Space};
 use super::{Services, View, has_later_state};
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::publishing::Publishing;
-use crate::base::checksum::fold64;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::NodeId;
-use crate::base::service::{ServiceCondition, ServiceKind};
-use crate::entry::{Entry, StatePart};
 use crate::protocol::peer::ServiceReport;
 use crate::stream::StoredService;
 

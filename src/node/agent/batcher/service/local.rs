@@ -10,6 +10,13 @@
 
 use std::collections::VecDeque;
 
+use tercet_core::base::checksum::fold64;
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{LogIndex, Offset, Sequence};
+use tercet_core::base::service::{ServiceCondition, ServiceKind};
+use tercet_core::entry::{ClockTimes, Entry, StatePart};
+use tercet_core::protocol::client::PublishErrorCode;
+
 use super::queries::{Asker, Reply, WaitingQueries, answer_not_yet};
 use super::save::{Save, SnapshotPart};
 use super::{Services, View, has_later_state};
@@ -21,12 +28,6 @@ use crate::agent::service::{
     BatcherServiceRings, LocalParts, Phase, ProgressView, Question, SaveOrder, ServiceAssignment,
     ServiceEvent,
 };
-use crate::base::checksum::fold64;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{LogIndex, Offset, Sequence};
-use crate::base::service::{ServiceCondition, ServiceKind};
-use crate::entry::{ClockTimes, Entry, StatePart};
-use crate::protocol::client::PublishErrorCode;
 use crate::protocol::peer::{Report, ServiceReport, Vote};
 use crate::stream::Producers;
 use crate::tables::{Expiry, Tables, TotalSize};

@@ -34,6 +34,14 @@ pub use self::space::LogClaim;
 
 use std::collections::VecDeque;
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
+use tercet_core::base::service::{ServiceCondition, ServiceKind};
+use tercet_core::base::status::{StatusText, TextKind};
+use tercet_core::entry::{Comparison, Entry, EntryKind, StatePart};
+use tercet_core::metrics::{Counter, Counters};
+use tercet_core::protocol::client::{QueryOutcome, ServerMessage};
+
 use self::leading::{SaveSchedule, TransferSchedule};
 use self::local::LocalService;
 use self::rounds::RoundSchedule;
@@ -47,13 +55,6 @@ use crate::agent::connections::access::LimitedClient;
 use crate::agent::counters::{ProgramCounters, TablesCounters};
 use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{LocalParts, Question, ServiceLimits};
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
-use crate::base::service::{ServiceCondition, ServiceKind};
-use crate::base::status::{StatusText, TextKind};
-use crate::entry::{Comparison, Entry, EntryKind, StatePart};
-use crate::metrics::{Counter, Counters};
-use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::{Producers, StoredService};
 
@@ -82,7 +83,7 @@ struct ServiceCounters {
     states_saved: Counter,
     parts_sent_again: Counter,
     transfers: Counter,
-    /// An [`Agreement`](crate::base::service::Agreement).
+    /// An [`Agreement`](tercet_core::base::service::Agreement).
     agreement: Counter,
     was_outvoted: Counter,
     comparisons: Counter,

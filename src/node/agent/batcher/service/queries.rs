@@ -8,12 +8,13 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::Offset;
+use tercet_core::protocol::client::{QueryOutcome, ServerMessage};
+
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 use crate::agent::service::{Answer, BatcherServiceRings, Claim, QUERIES_MAX, Query, Question};
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::Offset;
-use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::tables::Expiry;
 
 /// The maximum size of all waiting queries together.

@@ -4,15 +4,16 @@
 //! costs little. Without it, all nodes copy their states, and a `save` that crashes or hangs would stop all of them. So one follower tries
 //! it first, in a *trial*.
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{LogIndex, NodeId, Offset, Term};
+use tercet_core::base::service::{Agreement, ServiceCondition};
+use tercet_core::entry::Comparison;
+use tercet_core::protocol::client::CompareRequest;
+
 use super::space::{LogClaim, Space};
 use super::votes::{RoundResult, is_busy};
 use super::{Services, View};
 use crate::agent::service::replaces_outvoted;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{LogIndex, NodeId, Offset, Term};
-use crate::base::service::{Agreement, ServiceCondition};
-use crate::entry::Comparison;
-use crate::protocol::client::CompareRequest;
 use crate::protocol::peer::ServiceReport;
 use crate::stream::StoredService;
 

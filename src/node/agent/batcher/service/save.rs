@@ -9,11 +9,12 @@
 use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{LogIndex, NodeId, Term};
+use tercet_core::base::service::ServiceKind;
+use tercet_core::entry::{Entry, Proof, StatePart};
+
 use crate::agent::service::{SavePiece, StartedSave};
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{LogIndex, NodeId, Term};
-use crate::base::service::ServiceKind;
-use crate::entry::{Entry, Proof, StatePart};
 use crate::stream::StoredService;
 
 /// Most parts that are sent and not in the log.

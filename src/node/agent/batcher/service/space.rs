@@ -5,9 +5,10 @@
 //!
 //! A *save* writes a snapshot. There are two kinds of service, the program's and the tables, and their snapshots share the same disks.
 
+use tercet_core::base::ids::LogIndex;
+use tercet_core::base::service::ServiceKind;
+
 use super::{Services, View};
-use crate::base::ids::LogIndex;
-use crate::base::service::ServiceKind;
 use crate::protocol::peer::DiskSpace;
 
 /// Unless space is short, saves take one byte of the log for this many others.

@@ -5,7 +5,8 @@
 //!
 //! If stable bytes differ while a voter is missing, one of the states is wrong, and that voter would load it. So no snapshot counts then.
 
-use crate::base::ids::NodeId;
+use tercet_core::base::ids::NodeId;
+
 use crate::protocol::peer::Vote;
 
 /// The value by which states are compared.

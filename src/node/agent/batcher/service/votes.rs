@@ -3,14 +3,15 @@
 //! A *round* is a `compare` entry with its votes. Every node counts for itself, so a wrong leader decides nothing. A node finds that it is
 //! outvoted, and the saver finds whether its snapshot may become valid. `rounds.rs` decides when the leader begins a round.
 
+use tercet_core::base::ids::{LogIndex, NodeId, Offset};
+use tercet_core::base::service::{Agreement, ServiceCondition};
+use tercet_core::entry::{Comparison, Entry, Proof};
+
 use super::verdict::{Ballots, Checksum, Verdict};
 use super::{REPORT_EVERY_NS, Services, View};
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::service::Outvote;
-use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::base::service::{Agreement, ServiceCondition};
-use crate::entry::{Comparison, Entry, Proof};
 use crate::protocol::peer::{Report, ServiceReport, Vote, VoteReport};
 
 /// The newest comparison that this node has applied.

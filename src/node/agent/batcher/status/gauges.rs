@@ -3,15 +3,16 @@
 //! Other threads can't read the batcher's state, so it is copied into counters, usually every 10 ms.
 //! This file also remembers the leader's commit index, from which other parts learn whether this node has caught up.
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{LogIndex, Term};
+use tercet_core::base::status::NodeMetrics;
+use tercet_core::metrics::{ConsumerGauges, Counters};
+
 use super::lag::View;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peer;
 use crate::agent::counters::GaugeCounters;
 use crate::agent::rings::commands::DialError;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{LogIndex, Term};
-use crate::base::status::NodeMetrics;
-use crate::metrics::{ConsumerGauges, Counters};
 use crate::protocol::peer::DiskSpace;
 use crate::raft::Message;
 

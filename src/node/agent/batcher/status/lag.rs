@@ -3,16 +3,17 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{Span, consumer_of};
+use tercet_core::metrics::ConsumerGauges;
+use tercet_core::protocol::client::ConsumerDetails;
+
 use super::write_times::WriteTimes;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::members::Members;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::batcher::retention::Retention;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::Offset;
-use crate::entry::{Span, consumer_of};
-use crate::metrics::ConsumerGauges;
-use crate::protocol::client::ConsumerDetails;
 use crate::stream::{ConsumerState, KnownProducer, Producers};
 
 /// Most consumers in the metrics: those that are furthest behind, and those with the most attempts.

@@ -1,11 +1,12 @@
 //! The gauges of retention and of the archive.
 
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{ArchiveRules, Configuration, LogHistory, Span};
+use tercet_core::metrics::Counters;
+use tercet_core::protocol::archive::ArchiveReport;
+
 use crate::agent::counters::RetentionCounters;
-use crate::base::ids::Offset;
-use crate::entry::{ArchiveRules, Configuration, LogHistory, Span};
 use crate::log::DiskErrorKind;
-use crate::metrics::Counters;
-use crate::protocol::archive::ArchiveReport;
 use crate::protocol::peer::RetentionSettings;
 
 pub struct RetentionGauges(RetentionCounters);

@@ -7,8 +7,8 @@
 
 use std::collections::VecDeque;
 
-use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::protocol::client::EventTimes;
+use tercet_core::base::ids::{LogIndex, NodeId, Offset};
+use tercet_core::protocol::client::EventTimes;
 
 /// Batches and entries that are measured at a time. Later ones are not measured.
 const PENDING_MAX: usize = 4096;
@@ -128,8 +128,9 @@ impl FlushClock {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::ids::{LogIndex, NodeId, Offset};
+
     use super::{BatchClock, FlushClock, PENDING_MAX};
-    use crate::base::ids::{LogIndex, NodeId, Offset};
 
     /// Seals entry `index` after 10 ns in the ring and 20 ns in the open batch.
     fn seal(clock: &mut BatchClock, index: u64, now_ns: u64) {

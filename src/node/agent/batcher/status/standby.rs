@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::ids::NodeId;
+use tercet_core::metrics::Counters;
+
 use super::lag::View;
 use crate::agent::counters::{StandbyCounters, StandbyPeerCounters};
-use crate::base::ids::NodeId;
-use crate::metrics::Counters;
 use crate::protocol::peer::StandbyReport;
 
 pub struct StandbyGauges {

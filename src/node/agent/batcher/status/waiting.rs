@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::{COUNTER_MAX, LogIndex, Offset};
+use tercet_core::entry::{PARTITIONS, TopicFilter, consumer_of, split_partition};
+use tercet_core::metrics::ConsumerGauges;
+use tercet_core::protocol::client::Waiting;
+
 use super::lag::View;
 use crate::agent::rings::commands::{ReplyTo, SearchedConsumer, WaitingSearch};
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
-use crate::entry::{PARTITIONS, TopicFilter, consumer_of, split_partition};
-use crate::metrics::ConsumerGauges;
-use crate::protocol::client::Waiting;
 
 /// The metrics are searched at most this often. A busy log has topic lists for most new events by then.
 const INTERVAL_NS: u64 = 5 * NS_PER_S;

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::base::ids::Offset;
-use crate::entry::EntryHeader;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::EntryHeader;
+
 use crate::log::SegmentStart;
 
 /// The first event of an entry, and the time of that entry.
@@ -84,9 +85,10 @@ impl WriteTimes {
 
 #[cfg(test)]
 mod tests {
+    use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+    use tercet_core::base::ids::Offset;
+
     use super::{Sample, WriteTimes};
-    use crate::base::clock::{NS_PER_MS, NS_PER_S};
-    use crate::base::ids::Offset;
 
     #[test]
     fn samples_are_thinned_after_many_segments() {

@@ -9,8 +9,8 @@
 //! A share is the leader's plan. A worker holds a partition from the offer until it reports that it has released the partition. A
 //! worker is *late* if its event is over a second old. All state is in the [`Division`], in memory.
 
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::entry::partitions_in;
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::entry::partitions_in;
 
 /// The partitions of a closed connection wait this long for the restarted program.
 const RESTART_NS: u64 = NS_PER_S;
@@ -19,7 +19,7 @@ const HELP_INTERVAL_NS: u64 = 800 * NS_PER_MS;
 /// A worker gets its reply within a second, and reports right after it. One that takes longer may be frozen.
 const OVERDUE_NS: u64 = NS_PER_S + 50 * NS_PER_MS;
 
-/// What a worker says about itself. The sets are those of [`Work`](crate::protocol::client::Work).
+/// What a worker says about itself. The sets are those of [`Work`](tercet_core::protocol::client::Work).
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Report {
     /// The partitions of the last reply that the worker has used.

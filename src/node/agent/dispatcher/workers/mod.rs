@@ -13,13 +13,14 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{consumer_of, split_partition};
+use tercet_core::protocol::client::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
+
 use self::division::{Division, Offer, Report};
 use crate::agent::rings::commands::ConnectionId;
 use crate::agent::rings::control::CommitTail;
-use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::Offset;
-use crate::entry::{consumer_of, split_partition};
-use crate::protocol::client::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 
 /// The interval in which the times of workers are checked. It lets many checks share one wake-up.
 const TICK_NS: u64 = 100 * NS_PER_MS;

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use tercet_core::base::clock::NS_PER_MS;
+use tercet_core::base::ids::Offset;
+use tercet_core::base::prng::Prng;
+use tercet_core::protocol::client::Work;
+
 use super::Workers;
 use super::division::{Division, Report};
 use crate::agent::rings::commands::ConnectionId;
 use crate::agent::rings::control::CommitTail;
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::Offset;
-use crate::base::prng::Prng;
-use crate::protocol::client::Work;
 
 struct Bench {
     workers: Workers,

@@ -1,8 +1,9 @@
 //! Ongaro's correction of the single-server change, published in 2015. Without it, two leaders that each start with a
 //! change could commit with majorities that share no node.
 
+use tercet_core::base::ids::NodeId;
+
 use super::super::{accepted, config, drain, elect, i, id, members, n, node, t};
-use crate::base::ids::NodeId;
 use crate::raft::{
     ChangeError, HardState, Membership, MembershipLog, Raft, Restored, Role, TermRuns, TimerKind,
 };

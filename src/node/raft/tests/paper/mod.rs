@@ -18,10 +18,12 @@ mod thesis_4;
 mod thesis_6_4;
 mod thesis_9_6;
 
-use super::{append, drain, elect, i, members, n, node, t};
-use crate::base::ids::{EntryId, NodeId};
-use crate::raft::{AppendOutcome, LogOp, Message, Raft, Ready, Role, TimerKind};
 use std::collections::BTreeMap;
+
+use tercet_core::base::ids::{EntryId, NodeId};
+
+use super::{append, drain, elect, i, members, n, node, t};
+use crate::raft::{AppendOutcome, LogOp, Message, Raft, Ready, Role, TimerKind};
 
 pub(super) fn vote(term: u64, last: EntryId) -> Message {
     Message::Vote { term: t(term), last }

@@ -1,8 +1,9 @@
 //! Raft paper, section 5.1: roles and terms.
 
+use tercet_core::base::ids::EntryId;
+
 use super::super::{accepted, append, drain, i, id, members, n, node, rejected, restored, t};
 use super::{SmallCluster, candidate, heartbeat, leader, pre_vote, pre_vote_reply, vote, vote_reply};
-use crate::base::ids::EntryId;
 use crate::raft::{HardState, Message, Raft, Role, TimerKind};
 
 /// Node 1 of three in term 2, once in each role of a voter.

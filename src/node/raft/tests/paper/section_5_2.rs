@@ -1,8 +1,9 @@
 //! Raft paper, section 5.2: elections.
 
+use tercet_core::base::ids::EntryId;
+
 use super::super::{append, config, drain, elect, i, id, members, n, node, sets_election, t, terms};
 use super::{SmallCluster, candidate, grants, heartbeat, leader, pre_vote, pre_vote_reply, vote, vote_reply};
-use crate::base::ids::EntryId;
 use crate::raft::{
     HardState, HardStateWrite, LogOp, Message, Raft, Restored, Role, TermRuns, TimerKind, TimerRequest,
 };

@@ -1,8 +1,9 @@
 //! Raft paper, section 5.3: replication.
 
+use tercet_core::base::ids::EntryId;
+
 use super::super::{accepted, append, drain, elect, i, id, log_of, members, n, node, rejected, restored, t};
 use super::{SmallCluster, heartbeat, leader, ok, outcomes, propose};
-use crate::base::ids::EntryId;
 use crate::raft::{AppendOutcome, HardState, ProgressState, Raft, TimerKind};
 
 /// The reply of a follower with this log to one `Append` of term 9.

@@ -1,8 +1,9 @@
 //! Raft paper, section 5.4: the election restriction and the commit rule.
 
+use tercet_core::base::ids::LogIndex;
+
 use super::super::{accepted, append, drain, i, id, members, n, node, t};
 use super::{SmallCluster, candidate, grants, leader, propose, vote, vote_reply};
-use crate::base::ids::LogIndex;
 use crate::raft::Role;
 
 /// Raft paper 5.4.1, 5.4.3: a candidate that lacks a committed entry never gets a majority of votes.
@@ -24,7 +25,7 @@ fn paper_5_4_1_candidate_needs_all_committed_entries() {
     }
 }
 
-fn id_of(log: &[u64]) -> crate::base::ids::EntryId {
+fn id_of(log: &[u64]) -> tercet_core::base::ids::EntryId {
     id(log[log.len() - 1], log.len() as u64)
 }
 

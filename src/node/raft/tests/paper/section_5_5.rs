@@ -1,10 +1,11 @@
 //! Raft paper, sections 5.5 and 5.6: crashes and time.
 
+use tercet_core::base::ids::EntryId;
+
 use super::super::cluster::run_seed;
 use super::super::harness::Faults;
 use super::super::{append, config, drain, i, id, log_of, members, n, node, t, terms};
 use super::{SmallCluster, grants, heartbeat, ok, outcomes, pre_vote, vote};
-use crate::base::ids::EntryId;
 use crate::raft::{HardState, Message, Raft, Restored, Role, TermRuns, TimerKind};
 
 /// The node after a restart. Its disk has everything that it had written.

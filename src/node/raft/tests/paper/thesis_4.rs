@@ -1,8 +1,9 @@
 //! Raft thesis, chapter 4: changes of membership, one voter at a time. More tests are in `../membership.rs`.
 
+use tercet_core::base::ids::NodeId;
+
 use super::super::{accepted, append, drain, i, id, members, n, node, t};
 use super::{SmallCluster, grants, heartbeat, leader, pre_vote, propose, vote};
-use crate::base::ids::NodeId;
 use crate::raft::{ChangeError, Membership, Role, TimerKind};
 
 fn of(voters: &[u16], learners: &[u16]) -> Membership {
@@ -167,6 +168,6 @@ fn thesis_4_2_3_removed_node_cannot_win() {
     }
 }
 
-fn last_before_removal() -> crate::base::ids::EntryId {
+fn last_before_removal() -> tercet_core::base::ids::EntryId {
     id(2, 2)
 }

@@ -2,9 +2,10 @@
 
 use std::assert_matches;
 
+use tercet_core::base::ids::EntryId;
+
 use super::super::{drain, id, members, n, node, t};
 use super::{SmallCluster, grants, pre_vote, pre_vote_reply};
-use crate::base::ids::EntryId;
 use crate::raft::{Message, Role, TimerKind};
 
 /// Raft thesis 9.6: a node enters a new term only after a majority has granted its pre-vote.

@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
+use tercet_core::base::ids::{LogIndex, Offset, ProducerId};
+use tercet_core::entry::{ArchiveRules, EventView, LogStart};
+
 use super::error::{Difference, ReplayError};
 use super::source::{StoredLog, decode_events, list_with_producers};
 use crate::archive::KeepFilter;
-use crate::base::ids::{LogIndex, Offset, ProducerId};
-use crate::entry::{ArchiveRules, EventView, LogStart};
 use crate::service::test::describe::{contrast_outputs, describe_event};
 use crate::service::test::output::ServiceOutput;
 

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use crate::client::Error;
+use tercet_client::Error;
+
 use crate::service::test::output::ServiceOutput;
 
 /// Why [`ServiceTest::replay`](crate::service::ServiceTest::replay) has failed. `Debug` prints the same line as `Display`, because tests show it.

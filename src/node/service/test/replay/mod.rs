@@ -18,13 +18,14 @@ use std::collections::VecDeque;
 use std::ops::RangeBounds;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use tercet_core::base::ids::{Offset, ProducerId, Sequence};
+use tercet_core::entry::{Entry, EntryHeader, EventView, LogStart, Proof, checked_events};
+
 use self::difference::Mismatch;
 use self::source::{Entries, StoredLog, decode_events, list_with_producers};
 use self::survey::{Plan, Start, Survey, TablesPlan};
 use super::log::Log;
 use crate::agent::service::{Input, KeptOutputs, StateMachine, load_state};
-use crate::base::ids::{Offset, ProducerId, Sequence};
-use crate::entry::{Entry, EntryHeader, EventView, LogStart, Proof, checked_events};
 use crate::service::{Adapter, Service};
 use crate::tables::Tables;
 

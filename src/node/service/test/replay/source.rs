@@ -6,12 +6,13 @@ use std::fmt::Display;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use tercet_client::{Cluster, LogSource};
+use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::entry::{Entry, EntryKind, EventView, EventsView, ProducerRef, StatePart};
+
 use super::error::ReplayError;
 use super::survey::Survey;
 use crate::backup::{ArchiveNeeds, BackupDisk, Input, read_checkpoint, read_options};
-use crate::base::ids::{LogIndex, Offset};
-use crate::client::{Cluster, LogSource};
-use crate::entry::{Entry, EntryKind, EventView, EventsView, ProducerRef, StatePart};
 use crate::log::{self, Checkpoint, DiskErrorKind, IdentityError, LogError, StoppedLog};
 
 /// The log for [`ServiceTest::replay`](crate::service::ServiceTest::replay). A reference to a path or to a [`Cluster`] converts into it.

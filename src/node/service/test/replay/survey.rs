@@ -4,13 +4,14 @@ use std::error::Error;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use super::error::ReplayError;
-use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence};
-use crate::base::service::ServiceKind;
-use crate::base::text::shown;
-use crate::entry::{
+use tercet_core::base::ids::{LogIndex, Offset, ProducerId, Sequence};
+use tercet_core::base::service::ServiceKind;
+use tercet_core::base::text::shown;
+use tercet_core::entry::{
     ArchiveRules, COMPARISONS_SINCE, EntryError, EntryKind, EntryView, LogStart, Proof, StatePart,
 };
+
+use super::error::ReplayError;
 use crate::log::Checkpoint;
 use crate::stream::Producers;
 
