@@ -156,8 +156,6 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
-
     use tercet_core::base::ids::{EntryId, Incarnation, LogIndex, Offset, Term};
     use tercet_core::entry::LogBase;
 
@@ -191,8 +189,8 @@ mod tests {
     #[test]
     fn image_is_sent_in_parts_once() {
         let mut sender = sender(899, 0);
-        assert_matches!(sender.next_chunk(Term(1)), Some((_, None)));
-        assert_matches!(sender.next_chunk(Term(1)), Some((_, Some(LogIndex(899)))));
+        assert!(matches!(sender.next_chunk(Term(1)), Some((_, None))));
+        assert!(matches!(sender.next_chunk(Term(1)), Some((_, Some(LogIndex(899))))));
         assert!(sender.next_chunk(Term(1)).is_none());
         sender.finish(Some(LogIndex(1999)));
         assert!(sender.last.is_some(), "the peer has yet to reach the checkpoint");
