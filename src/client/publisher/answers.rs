@@ -3,6 +3,8 @@
 //! They set the producer's identity, and move acknowledged events out of the outbox. An `Err` ends the publisher. For a temporary
 //! refusal, they return an [`Answer`] that makes the queue reconnect and send the events again.
 //!
+//! A refusal says only that this attempt has stored nothing. An earlier attempt, over a lost connection, may have stored the same events.
+//!
 //! The *identity* is the producer's id and epoch. The *outbox* holds the unacknowledged events, so that they can be sent again.
 //!
 //! The cluster can forget a producer. Opening it again restarts its sequences, which would store written events twice. So that is allowed

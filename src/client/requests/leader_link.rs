@@ -51,7 +51,8 @@ impl LeaderLink {
         self.current.map(|current| current.link).filter(|link| links.is_live(*link))
     }
 
-    /// The connection, if its node still leads as far as it is known.
+    /// The connection, if its node still leads as far as it is known. During an election, the client sends nothing new. But it keeps the
+    /// connection, because late acknowledgements of the old leader are still valid.
     pub(crate) fn leading(&self, links: &Links) -> Option<LinkRef> {
         self.current.filter(|current| links.leader() == Some(current.node)).map(|current| current.link)
     }

@@ -70,7 +70,7 @@ pub(crate) enum Answer<'a> {
     /// Requests are done.
     Progress,
     /// The node lacks an earlier event. If that isn't acknowledged yet, a change of leader has lost it. Otherwise the node can
-    /// be an old leader, which is tried a few more times.
+    /// be an old leader, which is tried a few more times. If the gap remains, the cluster has lost the event, as after `--accept-loss`.
     Gap {
         was_acknowledged: bool,
         error: Error,
