@@ -6,7 +6,7 @@
 //! - `previous`: the forms of the previous release, for connections that use its protocol
 //!
 //! Decoders accept any bytes and never panic. They compare every length and count with its limit before they use it.
-//! Each message has exactly one encoding in the current protocol. `docs/internals/NETWORK_PROTOCOL.md` has the layouts and hex dumps.
+//! Each message has exactly one encoding in the current protocol. `docs/internals/NETWORK_PROTOCOL.md` has the rules across messages.
 
 pub mod archive;
 pub mod client;

@@ -54,7 +54,7 @@ pub struct IdTopicRow<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IdsReply<'a> {
     pub request_id: u64,
-    /// For topics without a rule. Zero: the cluster version promises no time.
+    /// For topics without a rule.
     pub age_ns: u64,
     pub total: u32,
     pub rules: Vec<IdRuleRow<'a>>,

@@ -174,7 +174,8 @@ wire_messages! {
             /// Whether the name is used only once.
             is_anonymous: bool,
         },
-        /// Deletes a producer. The reply has the deleted producer, or none if the name is unknown. Leader only.
+        /// Deletes a producer. If its name is opened again, the sequences start at 1. The reply has the deleted producer, or none if the
+        /// name is unknown. Leader only.
         DELETE_PRODUCER => DeleteProducer {
             request_id: u64,
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
@@ -239,7 +240,8 @@ wire_messages! {
         },
         /// Moves a consumer's position. Leader only. The reply is [`ServerMessage::Advanced`].
         ADVANCE => Advance(advance: Advance<'a>),
-        /// Deletes a consumer. The reply has the deleted consumer, or none if the name is unknown. Leader only.
+        /// Deletes a consumer. The reply has the deleted consumer, or none if the name is unknown. The name of a shared consumer deletes
+        /// all its partitions, and the reply has the last one. Leader only.
         DELETE_CONSUMER => DeleteConsumer {
             request_id: u64,
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
@@ -275,7 +277,8 @@ wire_messages! {
             request_id: u64,
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
         },
-        /// Requests the topics in a part of this node's log. The reply is [`ServerMessage::TopicRows`].
+        /// Requests the topics in a part of this node's log. The reply is [`ServerMessage::TopicRows`]. The node chooses where that part
+        /// ends, and it can be empty. From a deleted offset on, the rows can also count earlier events.
         TOPICS => Topics {
             request_id: u64,
             /// The first event to count. Zero: the oldest one that is kept.

@@ -121,8 +121,8 @@ fn previous_release_knows_each_message() {
 fn every_message_kind_is_documented() {
     let page = docs::read(PAGE);
     for (kind, name) in kind::ALL {
-        let heading = format!("`{kind:#04x}` {name}");
-        assert!(page.contains(&heading), "no heading '{heading}'");
+        let row = format!("| `{kind:#04x}` | [{name}](../../src/");
+        assert!(page.contains(&row), "no row begins with '{row}'");
     }
 }
 
@@ -138,6 +138,7 @@ fn documented_limits_are_correct() {
         ("entries in one append", grouped(APPEND_ENTRIES_MAX)),
         ("members, peers in one message", grouped(limits::NODES_MAX)),
         ("counters in one status reply", grouped(COUNTERS_MAX)),
+        ("outputs in one `advance`", grouped(limits::WRITES_MAX)),
         ("topic filter", grouped(FILTER_BYTES_MAX)),
         ("address", grouped(ADDRESS_BYTES_MAX)),
         ("text for people", grouped(TEXT_BYTES_MAX)),
