@@ -32,6 +32,8 @@ mod wakes;
 
 // `src/node/agent/rings/ring.rs` imports `rtrb`. Here this is the model's ring.
 extern crate self as rtrb;
+// The included sources of the node name this crate too.
+extern crate self as tercet_core;
 use ring_model::{Consumer, Producer, PushError, RingBuffer};
 
 #[allow(dead_code)]

@@ -198,7 +198,7 @@ fn pitfall_26_acknowledgement_waits_for_the_commit() {
     bench.flush();
     bench.receive(2, heartbeat(term + 1, last, 1));
     let replies = bench.replies();
-    assert_matches!(replies[..], [BatcherReply::NotLeader { .. }], "the client must ask the next leader");
+    assert!(matches!(replies[..], [BatcherReply::NotLeader { .. }]), "the client must ask the next leader");
     // The event may still be committed. Then the next leader answers the client.
     let in_flight = bench.batcher.raft().last_id();
     bench.receive_entries(2, term + 1, in_flight, &[], in_flight.index.0);
@@ -503,7 +503,7 @@ fn follower_with_stuck_disk_redirects_publishers() {
     let entry = batch_after(&first_entry(), 2, 1, 2_000);
     bench.receive_entries(2, 2, first_entry().id(), &[entry], 1);
     bench.publish(ProducerId(2), Epoch(1), 1);
-    assert_matches!(bench.replies()[..], [BatcherReply::NotLeader { .. }]);
+    assert!(matches!(bench.replies()[..], [BatcherReply::NotLeader { .. }]));
 }
 
 /// A duplicate of an uncommitted event appends nothing, but its answer has to wait.
@@ -534,7 +534,7 @@ fn pitfall_54_draining_leader_finishes_events_in_flight() {
     bench.publish(producer, epoch, 1);
     bench.control.drain();
     bench.publish(producer, epoch, 2);
-    assert_matches!(bench.replies()[..], [BatcherReply::NotLeader { .. }], "only the new event is refused");
+    assert!(matches!(bench.replies()[..], [BatcherReply::NotLeader { .. }]), "only the new event is refused");
     bench.flush();
     assert!(!bench.control.is_drained(), "event 1 is not committed yet");
     let last = bench.batcher.raft().last_id().index.0;

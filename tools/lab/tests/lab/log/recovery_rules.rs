@@ -155,11 +155,11 @@ fn pitfall_60_damage_above_watermark_is_cut() {
             Found::Stale | Found::DamagedBody | Found::DamagedHeader | Found::Hole => (6, Some(8), 2),
             Found::Blank => (6, None, 1),
             Found::Unreadable => {
-                assert_matches!(opened, Err(LogError::Corrupt(_)), "{found:?}");
+                assert!(matches!(opened, Err(LogError::Corrupt(_))), "{found:?}");
                 continue;
             }
             Found::Unsupported => {
-                assert_matches!(opened, Err(LogError::Unknown { .. }), "{found:?}");
+                assert!(matches!(opened, Err(LogError::Unknown { .. })), "{found:?}");
                 continue;
             }
             Found::EndOfFile | Found::Leftover => unreachable!(),
@@ -255,7 +255,10 @@ fn append_to_full_segment_rolls() {
             };
             test_log.disk.poke(&segment_path(1), Slot::position_of(100), &slot.encode());
             test_log.disk.kill();
-            assert_matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::Corrupt(_)));
+            assert!(matches!(
+                open(test_log.disk.clone(), dir(), test_log.options),
+                Err(LogError::Corrupt(_))
+            ));
             continue;
         }
         test_log.disk.kill();
@@ -302,7 +305,7 @@ fn watermark_mismatch_is_corruption() {
         clean: false,
     };
     test_log.disk.poke(&segment_path(1), Slot::position_of(100), &slot.encode());
-    assert_matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::Corrupt(_)));
+    assert!(matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::Corrupt(_))));
 }
 
 fn good_header(test_log: &TestLog) -> SegmentHeader {
@@ -453,7 +456,7 @@ fn damaged_hard_state_stops_the_start() {
     test_log.disk.flip_bit(&path, 20, 0);
     drop(open(test_log.disk.clone(), dir(), test_log.options).unwrap());
     test_log.disk.flip_bit(&path, 4096 + 20, 0);
-    assert_matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::HardState { .. }));
+    assert!(matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::HardState { .. })));
 }
 
 #[test]

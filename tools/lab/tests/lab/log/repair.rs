@@ -139,7 +139,7 @@ fn damage_at_segment_borders_is_found() {
     }
     let expected = [(second - 1, second - 1), (second, second), (second + 4, second + 5), (last - 1, last)];
     assert_eq!(test_log.ranges(), expected);
-    assert_matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::Corrupt(_)));
+    assert!(matches!(open(test_log.disk.clone(), dir(), test_log.options), Err(LogError::Corrupt(_))));
     assert_eq!(test_log.repair_all().unwrap(), 3);
     test_log.assert_intact();
 }
@@ -476,9 +476,8 @@ fn missing_middle_segment_is_fetched() {
         test_log.disk.remove_durably(&segment_path(segment));
         let repaired = LogRepair::open(test_log.disk.clone(), dir(), test_log.options);
         if segment == 1 || segment == segments {
-            assert_matches!(
-                repaired,
-                Err(LogError::MissingSegment { .. } | LogError::Corrupt(_)),
+            assert!(
+                matches!(repaired, Err(LogError::MissingSegment { .. } | LogError::Corrupt(_))),
                 "{segment}"
             );
             continue;
@@ -541,6 +540,6 @@ fn header_without_intact_neighbours_is_an_error() {
     test_log.damage(last, 20);
     let before = test_log.disk.bytes(&segment_path(3));
     let repaired = LogRepair::open(test_log.disk.clone(), dir(), test_log.options);
-    assert_matches!(repaired, Err(LogError::Corrupt(damage)) if damage.file == segment_path(3));
+    assert!(matches!(repaired, Err(LogError::Corrupt(damage)) if damage.file == segment_path(3)));
     assert!(before == test_log.disk.bytes(&segment_path(3)));
 }
