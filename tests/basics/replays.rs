@@ -8,6 +8,7 @@ use std::error::Error;
 use std::fs;
 use std::io::Read;
 use std::ops::RangeBounds;
+use std::path::Path;
 use std::time::Duration;
 
 use tercet::backup::read_options;
@@ -19,6 +20,7 @@ use tercet::{
     Difference, Due, Event, Outputs, ReplayError, ReplaySource, Service, ServiceOutput, ServiceTest, StartAt,
     StoredEvent, WriteState,
 };
+use tercet_test_nodes::packed::unpack;
 
 use crate::cluster::{LIMIT, copy_dir, run, wait_for};
 use crate::service_node::ServiceNode;
@@ -375,22 +377,25 @@ fn output_of_a_later_erased_event_is_not_shown() {
     assert!(difference.offset == 1 && !format!("{difference:?}").contains("secret"), "{difference}");
 }
 
+/// Release 0.6 has written the data at cluster version 9. It has one event `put` with the body `64`, and the dead letter.
 #[test]
 fn old_dead_letter_for_65_outputs_is_replayed() {
-    let mut node = start("cluster_version_max = 9");
+    let mut node = start("");
+    node.stop();
+    fs::remove_dir_all(node.path("node")).unwrap();
+    unpack(Path::new("tests/basics/old_data/65-outputs-version-9.gz"), &node.path(""));
     let count = BATCH_EVENTS_MAX.to_string();
-    let old = publish(&node, "put", &count);
+    let old = 1;
+    let mut test = replay(&node.path("node"), ..).unwrap();
+    assert_eq!(test.publish(Event::new("put", &count)).len(), BATCH_EVENTS_MAX + 1);
+
+    node.restart::<Script>("");
     let mut letters = node.client().subscribe(StartAt::Earliest, "script.dead-letter").unwrap();
     let letter = letters.next(LIMIT).unwrap().unwrap();
     // With another text, a service would stop at the dead letters of releases 0.4 and 0.5.
     let text =
         "the outputs for the event at offset 1 exceed 64 events or 1 MiB; publish fewer or smaller events";
     assert!(letter.attributes().any(|attribute| attribute == ("tercet.error", text.as_bytes())));
-    let mut test = replay(&node.back_up("old"), ..).unwrap();
-    assert_eq!(test.publish(Event::new("put", &count)).len(), BATCH_EVENTS_MAX + 1);
-
-    node.restart::<Script>("");
-    wait_for("the new version", || (node.status()["cluster_version"] != 9).then_some(()));
     take_snapshot(&node);
     let new = publish(&node, "put", &count);
     node.read("rows", new, BATCH_EVENTS_MAX);

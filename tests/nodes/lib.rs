@@ -5,6 +5,7 @@
 
 #![allow(missing_docs)]
 
+pub mod packed;
 mod test_node;
 
 use std::ffi::{OsStr, OsString};

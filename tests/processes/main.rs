@@ -12,8 +12,6 @@ mod cluster;
 mod files;
 #[path = "../needs/mod.rs"]
 mod needs;
-#[path = "../packed/mod.rs"]
-mod packed;
 mod programs;
 mod second_site;
 mod services;

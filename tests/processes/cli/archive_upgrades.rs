@@ -20,12 +20,12 @@
 use std::fs;
 
 use tercet::config::Settings;
+use tercet_test_nodes::packed::unpack;
 
 use super::archive::{archive_orders, client, keep_briefly, tercet};
 use super::archive_backups::wait_archived;
 use super::archive_reads::{assert_errors_of_clock, format_now};
 use crate::cluster::TestCluster;
-use crate::packed::unpack;
 
 /// Returns a stopped node with the stored data.
 pub fn unpack_node(name: &str, change: impl Fn(&mut Settings)) -> TestCluster {

@@ -15,13 +15,13 @@ use std::fs;
 
 use serde_json::Value;
 use tercet::config::Settings;
+use tercet_test_nodes::packed::{list_releases, pack, pack_dir, unpack};
 
 use super::raw::{Client, batch, stamped};
 use super::{Gateway, bodies};
 use crate::cli::archive::{client, keep_briefly, tercet};
 use crate::cli::archive_backups::restart_with;
 use crate::cluster::{TestCluster, wait_for};
-use crate::packed::{list_releases, pack, pack_dir, unpack};
 
 const GROUP: &str = "mailer";
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;

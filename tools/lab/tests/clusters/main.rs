@@ -9,8 +9,6 @@ mod members;
 mod monitoring;
 #[path = "../../../../tests/needs/mod.rs"]
 mod needs;
-#[path = "../../../../tests/packed/mod.rs"]
-mod packed;
 mod paused_leader;
 mod producers;
 mod raw;

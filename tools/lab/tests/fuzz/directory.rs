@@ -1,6 +1,5 @@
 //! Recovery, verification and repair of damaged data directories.
 
-use std::assert_matches;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
@@ -415,5 +414,5 @@ fn boot_stops_at_first_invalid_entry() {
     file[flags] = 1;
     fix_segment(&mut file, Form::Linked);
     disk.poke(&segment_path(1), 0, &file);
-    assert_matches!(boot(disk, dir(), base.options), Err(BootError::Log(LogError::Corrupt(_))));
+    assert!(matches!(boot(disk, dir(), base.options), Err(BootError::Log(LogError::Corrupt(_)))));
 }

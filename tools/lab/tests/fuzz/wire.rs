@@ -11,8 +11,8 @@ use tercet::protocol::client::{
     ADDRESS_BYTES_MAX, ClientMessage, Conditions, Entries, EventRun, Publish, ServerMessage,
 };
 use tercet::protocol::frame::{
-    FRAME_HEADER_BYTES, Frame, FrameError, FrameRead, FrameWriter, HELLO_FRAME_BYTES_MAX, Protocol, kind,
-    read_frame, split_frame,
+    FRAME_HEADER_BYTES, Frame, FrameError, FrameRead, FrameWriter, HELLO_FRAME_BYTES_MAX, kind, read_frame,
+    split_frame,
 };
 use tercet::protocol::peer::{
     AppendHeader, PeerFrame, decode_peer_frame, encode_append_header, encode_checkpoint_header,

@@ -4,11 +4,11 @@ use std::fs;
 
 use serde_json::json;
 use tercet_lab::services::WITH_UNSTABLE_LEDGER;
+use tercet_test_nodes::packed::{list_releases, pack_dir, unpack};
 
 use super::features::{TERCET_WITH_LEDGER, keep_log};
 use super::steps::{call_ledger, client, tercet};
 use crate::cluster::{TERCET, TestCluster, TestNode, run, wait_for};
-use crate::packed::{list_releases, pack_dir, unpack};
 
 const TERCET_WITH_UNSTABLE_LEDGER: &[&str] = &[TERCET[0], WITH_UNSTABLE_LEDGER];
 /// The calls before the snapshot, with their results. The first word is also the id.

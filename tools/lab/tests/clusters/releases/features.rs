@@ -22,10 +22,10 @@ use serde_json::{Value, json};
 use tercet::config::Settings;
 use tercet::entry::{CLUSTER_VERSION_MAX, Durability};
 use tercet_lab::services::WITH_LEDGER;
+use tercet_test_nodes::packed::{list_files, unpack, write_if_asked};
 
 use super::steps::{assert_retries, assert_step, assert_step_after_jump, client, read_steps, tercet};
 use crate::cluster::{TERCET, TestCluster, TestNode, wait_for};
-use crate::packed::{list_files, unpack, write_if_asked};
 
 /// The version to which a leader raises old data, without waiting for other nodes.
 const RAISED_VERSION: u32 = 10;

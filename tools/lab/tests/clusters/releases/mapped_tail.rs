@@ -9,10 +9,10 @@ use tercet::Event;
 use tercet::config::{Settings, ThreadingMode};
 use tercet::entry::Durability;
 use tercet::settings::IdleStrategy;
+use tercet_test_nodes::packed::{list_releases, pack, pack_dir, unpack};
 
 use super::steps::client;
 use crate::cluster::{TestCluster, copy_dir, run, wait_for};
-use crate::packed::{list_releases, pack, pack_dir, unpack};
 
 fn keep_in_memory(settings: &mut Settings) {
     settings.log.durability = Durability::Memory;

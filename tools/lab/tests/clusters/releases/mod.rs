@@ -33,9 +33,9 @@ use tercet_lab::harness::cluster::{Cluster, Plan};
 use tercet_lab::harness::interrupt::Interrupt;
 use tercet_lab::services::WITH_LEDGER;
 use tercet_lab::services::ledger::{LEDGER, Ledger, RECEIPTS, TRANSFERS};
+use tercet_test_nodes::packed::{list_releases, pack, pack_dir, unpack};
 
 use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, run_with, wait_for};
-use crate::packed::{list_releases, pack, pack_dir, unpack};
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 

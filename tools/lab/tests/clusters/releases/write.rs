@@ -7,11 +7,11 @@ use tercet::base::clock::NS_PER_S;
 use tercet::config::Settings;
 use tercet::entry::CLUSTER_VERSION_MAX;
 use tercet::{Reject, StartAt};
+use tercet_test_nodes::packed::{compress, pack, pack_dir};
 
 use super::features::{TERCET_WITH_LEDGER, keep_log};
 use super::steps::{add_offsets, call_ledger, client, kcat, run_step, tercet};
 use crate::cluster::{LIMIT, TestCluster, TestNode, wait_for};
-use crate::packed::{compress, pack, pack_dir};
 
 /// The log is trimmed after the first round. So only checkpoints, snapshots and the archive know that round.
 const ROUNDS: [u32; 2] = [1, 2];

@@ -1,6 +1,5 @@
 //! Packs data directories into one small file, so that the repository can store the data of released programs.
 
-#![allow(dead_code, reason = "each test program uses its own part")]
 #![allow(clippy::unwrap_used)]
 
 use std::fs::{self, File};
@@ -11,8 +10,6 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-
-use crate::cluster::run;
 
 /// Shorter runs of equal bytes are not worth a block of their own.
 const RUN_BYTES_MIN: usize = 16;
@@ -95,11 +92,9 @@ pub fn compress(packed: &[u8]) -> Vec<u8> {
 /// With `TERCET_WRITE_RELEASE`, writes a new file. `name` gets the version of this program.
 pub fn write_if_asked(dir: &Path, name: fn(&str) -> String, pack_release: fn() -> Vec<u8>) {
     if std::env::var_os("TERCET_WRITE_RELEASE").is_some() {
-        let version = run(&["--version"]).expect_code(0).text();
         let packed = pack_release();
-        let version = version.trim().rsplit_once(' ').unwrap().1;
         fs::create_dir_all(dir).unwrap();
-        File::create_new(dir.join(name(version))).unwrap().write_all(&packed).unwrap();
+        File::create_new(dir.join(name(env!("CARGO_PKG_VERSION")))).unwrap().write_all(&packed).unwrap();
     }
 }
 
@@ -107,11 +102,11 @@ pub fn list_files(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).filter(|path| path.is_file()).collect()
 }
 
-/// The files of all releases in this directory of the package. With `TERCET_WRITE_RELEASE`, it first adds that of this version.
+/// The files of all releases in this directory of the test's package. With `TERCET_WRITE_RELEASE`, it first adds that of this version.
 pub fn list_releases(dir: &str, pack_release: fn() -> Vec<u8>) -> Vec<PathBuf> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
-    write_if_asked(&dir, str::to_owned, pack_release);
-    let releases = list_files(&dir);
+    let dir = Path::new(dir);
+    write_if_asked(dir, str::to_owned, pack_release);
+    let releases = list_files(dir);
     assert!(!releases.is_empty(), "{}", dir.display());
     releases
 }
