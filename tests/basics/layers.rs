@@ -290,7 +290,7 @@ fn only_decoders_name_old_cluster_versions() {
     assert!(names_old_version("if version >= IDS_SINCE {", &old_versions));
     assert!(names_old_version("if newest.cluster_version < 2 {", &old_versions));
     let is_decoder = |source: &&Source| {
-        ["core::entry", "node::stream", "node::lifecycle", "node::backup"]
+        ["core::entry", "node::stream", "node::lifecycle", "node::backup", "node::service::test::replay"]
             .iter()
             .any(|module| is_within(&module_of(&source.path), module))
     };

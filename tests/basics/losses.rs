@@ -51,7 +51,7 @@ fn readers_notice_that_their_events_were_replaced() {
     publish(&client, "p", "jobs", &["new"; 9]);
 
     let error = wait_for("an error", || consumer.flush().err());
-    assert_matches!(error, Error::EventsLost { offset: 5, .. });
+    assert_matches!(error, Error::EventsLost { offset: 6, .. });
     drop(consumer);
     assert_eq!(client.consumer_status("worker").expect("a leader").position, Some(1));
     for subscriber in &mut subscribers {

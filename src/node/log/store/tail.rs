@@ -14,7 +14,7 @@ use crate::log::mapped_tail::{MappedTail, TAIL_BYTES_MAX};
 /// The mapped tail of a store, and whether it should have one.
 pub(super) struct TailState<F> {
     file: Option<MappedTail<F>>,
-    /// The node spins, its cluster has durability `memory`, and its file system isn't known to be unsuitable.
+    /// The node spins, and its file system isn't known to be unsuitable.
     is_wanted: bool,
     /// The system has refused the file while this segment was the active one.
     refused_seq: Option<u64>,
@@ -26,9 +26,9 @@ impl<F> TailState<F> {
 
 impl<D: Disk> LogStore<D> {
     /// For a node that spins. Other nodes have no time between an acknowledgement and their sleep in which they could write the segment.
-    /// With durability `disk`, this does nothing.
-    pub fn want_mapped_tail(&mut self) {
-        self.tail.is_wanted = self.files.is_memory();
+    /// Only a log with durability `memory` gets the file.
+    pub const fn want_mapped_tail(&mut self) {
+        self.tail.is_wanted = true;
     }
 
     /// Copies the staged entries into the mapped tail, so that they survive the end of the process. Returns the last index. `None`:
@@ -65,11 +65,10 @@ impl<D: Disk> LogStore<D> {
     pub(super) fn create_tail(&mut self) -> Result<(), LogError> {
         let TailState { file, is_wanted, refused_seq } = &self.tail;
         let seq = Some(self.segments.active().segment.seq());
-        let is_due = *is_wanted && file.is_none() && *refused_seq != seq;
+        let is_due = *is_wanted && self.files.is_memory() && file.is_none() && *refused_seq != seq;
         if !is_due || self.refusal().is_some() {
             return Ok(());
         }
-        assert!(self.files.is_memory(), "the mapped tail is acknowledged without a flush");
         let path = self.files.path(TAIL_NAME);
         let len = TAIL_BYTES_MAX.min(self.segment_bytes() / 4);
         match MappedTail::create(self.files.disk(), &path, len) {
