@@ -1,22 +1,24 @@
-# Settings and functions of .ci/run and .ci/deep. They run in the root of the repository.
+# Settings and functions of .ci/check, .ci/run and .ci/deep. They run in the root of the repository.
 
 # Everything is compiled once, so data for later compilations would only cost time.
 export CARGO_INCREMENTAL=0
-# Without optimization, the long tests would reach the product's timeouts.
+# Without optimization, the long tests would reach the product's timeouts. The libraries need it too: at this level, our crates reuse
+# their instances of generic functions, such as those of `Vec`.
 export CARGO_PROFILE_DEV_OPT_LEVEL=1
-# With huge pages, the compiler is faster, most of all in a virtual machine.
-export MALLOC_CONF=thp:always,metadata_thp:always
 export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/compile
 # Most tests wait for real clusters, so more of them than processors can run at a time.
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}
 # Only root has these directories by default.
 export PATH=$PATH:/usr/sbin:/sbin
-# With these, tests would rewrite the files that they compare with, or try only one input.
-unset "${!TERCET_WRITE_@}" FUZZ_WRITE_CORPUS FUZZ_INPUT
 
 logs=$(mktemp -d)
 lanes=()
 echo 'elapsed     CPU  step' >"$logs/times"
+
+# With these variables, tests would rewrite the files that they compare with, or try only one input.
+forbid_rewrites() {
+  unset "${!TERCET_WRITE_@}" FUZZ_WRITE_CORPUS FUZZ_INPUT
+}
 
 # Prints the time of each step, and the tests that were skipped. tests/needs has the reasons that allow that.
 summarize() {
@@ -64,6 +66,18 @@ join() {
 run_tests() {
   cargo test --locked --test "$1" -- "${@:2}" 2>&1 | tee "$logs/$1.out" &&
     grep --quiet '^test result: ok\. [1-9]' "$logs/$1.out"
+}
+
+# list_long_tests PROGRAM: the names of its tests that .ci/run leaves to `.ci/deep long`.
+list_long_tests() {
+  awk -v program="$1" '$1 == program { print $2 }' .ci/long-tests
+}
+
+# run_short_tests PROGRAM [ARGUMENT...]: without those of .ci/long-tests, and the modules that need .ci/deep.
+run_short_tests() {
+  local long
+  mapfile -t long < <(list_long_tests "$1")
+  run_tests "$@" --skip ::deep:: --skip syscalls:: "${long[@]/#/--skip=}"
 }
 
 # install_missing PROGRAM:PACKAGE...: installs the Debian package of each program that is missing.

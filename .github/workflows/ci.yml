@@ -15,8 +15,10 @@ jobs:
     container:
       image: rust:1-bookworm
       options: --privileged
-    timeout-minutes: 45
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v7
       - run: rustup component add clippy rustfmt
+      # Cargo compiles our own crates again in any case, because their files are new.
+      - uses: Swatinem/rust-cache@v2
       - run: .ci/run

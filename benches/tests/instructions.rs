@@ -1,4 +1,4 @@
-//! Compares the instructions of the micro-benchmarks with `instructions.txt`.
+//! Compares the instructions of the micro-benchmarks with `instructions.txt`. The counts are those of a release build.
 
 #[path = "../../tests/instructions/mod.rs"]
 mod instructions;

@@ -92,7 +92,7 @@ fn no_test_is_skipped_in_silence() {
 fn each_test_program_is_run() {
     let read = |path: &str| fs::read_to_string(root().join(path)).expect("a file");
     let scripts = read(".ci/run") + &read(".ci/deep");
-    let lines = scripts.lines().filter(|line| line.contains("_tests ") || line.contains("for program in"));
+    let lines = scripts.lines().filter(|line| ["_tests ", "--test "].iter().any(|word| line.contains(word)) || line.contains("for program in"));
     let words: BTreeSet<&str> = lines.flat_map(|line| line.split([' ', ';'])).collect();
     let manifests = ["Cargo.toml", "benches/Cargo.toml", "tools/lab/Cargo.toml"].map(read).concat();
     let tables = manifests.split("[[test]]\nname = \"").skip(1);

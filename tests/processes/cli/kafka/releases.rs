@@ -1,6 +1,6 @@
 //! Data that the gateways of released programs have left. Each offset that a client has stored keeps its meaning.
 //!
-//! `TERCET_WRITE_RELEASE=1 cargo test --test processes releases` adds the file of this version to `old_data/kafka`. It has one node,
+//! `TERCET_WRITE_RELEASE=1 .ci/check processes releases::` adds the file of this version to `old_data/kafka`. It has one node,
 //! a backup, and the offsets that the producers got. Files of earlier releases never change.
 //!
 //! | topic | history |

@@ -1,6 +1,6 @@
 //! Data directories of released programs. Today's program must open, read and continue them.
 //!
-//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes a file into each directory of
+//! Each release adds its own: `TERCET_WRITE_RELEASE=1 .ci/check clusters releases::` writes a file into each directory of
 //! `tools/lab/tests/releases/`. Their name is the version. Files of earlier releases never change.
 //!
 //! | directory | content of each file |
