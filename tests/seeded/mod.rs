@@ -8,3 +8,9 @@ pub fn seeded() -> Config {
     let rng_seed = if config.rng_seed == RngSeed::Random { RngSeed::Fixed(1) } else { config.rng_seed };
     Config { rng_seed, ..config }
 }
+
+/// How many of its seeds a long test tries: a tenth, or with `TEST_ALL_SEEDS` all. `.ci/deep long` sets that variable.
+#[allow(dead_code, reason = "only some crates have such tests")]
+pub fn count_seeds(all: u64) -> u64 {
+    if std::env::var_os("TEST_ALL_SEEDS").is_some() { all } else { all / 10 }
+}

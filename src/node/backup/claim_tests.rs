@@ -168,7 +168,8 @@ fn run(store: &Memory) -> Result<(), StoreError> {
 #[test]
 fn backup_stays_valid_and_garbage_goes() {
     let mut commits = 0;
-    for seed in 0..200 {
+    let seeds = crate::seeded::count_seeds(200);
+    for seed in 0..seeds {
         let store = Memory::default();
         *store.0.lock() = State { random: seed, has_faults: true, ..State::default() };
         for _ in 0..10 {
@@ -180,7 +181,7 @@ fn backup_stays_valid_and_garbage_goes() {
         let manifest = StoredManifest::read(&store).unwrap().unwrap().manifest;
         assert!(store.0.lock().objects.keys().eq(manifest.list_keys()), "seed {seed}");
     }
-    assert!(commits > 1000, "{commits}");
+    assert!(u64::from(commits) > 5 * seeds, "{commits}");
 }
 
 #[test]

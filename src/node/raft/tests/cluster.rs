@@ -4,6 +4,7 @@ use tercet_core::base::prng::Prng;
 
 use super::harness::{Cluster, ELECTION, Faults};
 use crate::raft::Role;
+use crate::seeded::count_seeds;
 
 struct Seed(u64);
 
@@ -38,18 +39,19 @@ fn cluster_survives_random_faults() {
     let mut leaders = 0;
     let mut crashes = 0;
     let mut truncations = 0;
-    for seed in 0..1_000 {
+    let seeds = count_seeds(1_000);
+    for seed in 0..seeds {
         let voters = [3, 3, 5, 3, 4, 2, 7, 3][seed as usize % 8];
         let cluster = run_seed(seed, voters, &[], Faults::ROUGH);
-        committed += cluster.committed.len();
-        leaders += cluster.leaders.len();
+        committed += cluster.committed.len() as u64;
+        leaders += cluster.leaders.len() as u64;
         crashes += cluster.crashes;
         truncations += cluster.truncations;
     }
-    assert!(committed > 1_000 * 20, "{committed} entries committed");
-    assert!(leaders > 1_000 * 3, "{leaders} leaders");
-    assert!(crashes > 1_000 * 8, "{crashes} crashes");
-    assert!(truncations > 500, "{truncations} truncations");
+    assert!(committed > seeds * 20, "{committed} entries committed");
+    assert!(leaders > seeds * 3, "{leaders} leaders");
+    assert!(crashes > seeds * 8, "{crashes} crashes");
+    assert!(truncations > seeds / 2, "{truncations} truncations");
 }
 
 #[test]
@@ -68,12 +70,13 @@ fn learners_and_single_voters_survive_faults() {
 #[test]
 fn committed_entries_survive_damaged_tails() {
     let mut damaged_tails = 0;
-    for seed in 2_000..3_000 {
+    let seeds = count_seeds(1_000);
+    for seed in 2_000..2_000 + seeds {
         let voters = [3, 5, 3, 4][seed as usize % 4];
         let faults = Faults { damage: true, crash: 5_000, ..Faults::ROUGH };
         damaged_tails += run_seed(seed, voters, &[], faults).damaged_tails;
     }
-    assert!(damaged_tails > 1_000, "{damaged_tails} unconfirmed tails");
+    assert!(damaged_tails > seeds, "{damaged_tails} unconfirmed tails");
 }
 
 #[test]

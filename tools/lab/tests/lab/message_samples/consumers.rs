@@ -84,7 +84,7 @@ pub(super) fn consumer_samples() -> Vec<(&'static str, ServerMessage<'static>)> 
         ("", ServerMessage::ConsumerOpened(consumer)),
         ("", ServerMessage::Binding { request_id: 5, binding: Box::new(binding) }),
         ("", ServerMessage::Advanced { request_id: 5, outcome: done }),
-        ("lost", ServerMessage::Advanced { request_id: 5, outcome: lost }),
+        (" (lost)", ServerMessage::Advanced { request_id: 5, outcome: lost }),
         ("", ServerMessage::OffsetFound { request_id: 5, offset: Offset(1708) }),
         ("", ServerMessage::Consumers { request_id: 5, consumers: vec![consumer_row] }),
         ("", ServerMessage::NotYet { request_id: 5, wait_ns: 250_000_000 }),
