@@ -92,7 +92,9 @@ fn no_test_is_skipped_in_silence() {
 fn each_test_program_is_run() {
     let read = |path: &str| fs::read_to_string(root().join(path)).expect("a file");
     let scripts = read(".ci/run") + &read(".ci/deep");
-    let lines = scripts.lines().filter(|line| ["_tests ", "--test "].iter().any(|word| line.contains(word)) || line.contains("for program in"));
+    let lines = scripts.lines().filter(|line| {
+        ["_tests ", "--test "].iter().any(|word| line.contains(word)) || line.contains("for program in")
+    });
     let words: BTreeSet<&str> = lines.flat_map(|line| line.split([' ', ';'])).collect();
     let manifests = ["Cargo.toml", "benches/Cargo.toml", "tools/lab/Cargo.toml"].map(read).concat();
     let tables = manifests.split("[[test]]\nname = \"").skip(1);
@@ -100,6 +102,19 @@ fn each_test_program_is_run() {
     assert!(programs.len() > 5, "{programs:?}");
     for program in programs {
         assert!(words.contains(program), "neither .ci/run nor .ci/deep runs the test program {program}");
+    }
+}
+
+/// A name without a test would be skipped in silence.
+#[test]
+fn each_long_test_exists() {
+    let list = fs::read_to_string(root().join(".ci/long-tests")).expect("the list");
+    let code =
+        String::from_iter(rust_files(&["tests", "tools/lab/tests"]).into_iter().map(|source| source.text));
+    let names = Vec::from_iter(list.lines().filter_map(|line| line.rsplit_once("::")).map(|(_, name)| name));
+    assert!(!names.is_empty());
+    for name in names {
+        assert!(code.contains(&format!("fn {name}(")), ".ci/long-tests names the unknown test {name}");
     }
 }
 
