@@ -64,8 +64,9 @@ join() {
 
 # run_tests PROGRAM [ARGUMENT...]: fails also if a filter matches no test.
 run_tests() {
-  cargo test --locked --test "$1" -- "${@:2}" 2>&1 | tee "$logs/$1.out" &&
-    grep --quiet '^test result: ok\. [1-9]' "$logs/$1.out"
+  local printed=$logs/$BASHPID.out
+  cargo test --locked --test "$1" -- "${@:2}" 2>&1 | tee "$printed" &&
+    grep --quiet '^test result: ok\. [1-9]' "$printed"
 }
 
 # list_long_tests PROGRAM: the names of its tests that .ci/run leaves to `.ci/deep long`.

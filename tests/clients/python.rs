@@ -68,6 +68,7 @@ fn install(version: &str) -> PathBuf {
         "-m",
         "pip",
         "install",
+        "--no-compile",
         "gunicorn[gevent]",
         "psycopg[binary]",
         "pyarrow",
