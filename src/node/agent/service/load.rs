@@ -63,8 +63,18 @@ impl ServiceRunner {
     pub(super) fn startable_assignment(&self) -> Option<ServiceAssignment> {
         self.assignment.filter(|ServiceAssignment { saved, proof, log_start, .. }| {
             !self.is_stopped
+                && !self.is_awaiting_commit()
                 && saved.next_index >= self.log_start.max(*log_start)
                 && self.outvoted_at.is_none_or(|index| replaces_outvoted(saved, *proof, index))
+        })
+    }
+
+    /// A node removes a file once a later one counts. After a restart, it may not know that yet. It must not load the state of another node
+    /// in place of the removed file.
+    pub(super) fn is_awaiting_commit(&self) -> bool {
+        self.assignment.is_some_and(|ServiceAssignment { saved, proof, is_confirmed, .. }| {
+            let has_only_later_files = self.own.oldest().is_some_and(|oldest| oldest > saved.next_index);
+            proof == Proof::Unproven && has_only_later_files && !is_confirmed
         })
     }
 

@@ -621,6 +621,9 @@ impl ServiceRunner {
             None if self.is_stopped => {}
             None => match self.outvoted_at {
                 Some(index) => progress.set(Phase::Outvoted, index, Offset::ZERO),
+                None if self.is_awaiting_commit() => {
+                    progress.set(Phase::AwaitingCommit, LogIndex::ZERO, Offset::ZERO);
+                }
                 None => progress.set(Phase::Idle, LogIndex::ZERO, Offset::ZERO),
             },
         }

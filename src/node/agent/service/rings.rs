@@ -36,6 +36,9 @@ pub struct ServiceAssignment {
     pub next_offset: Offset,
     /// All parts of the snapshot `saved` are in the log at or before this index.
     pub valid_at: LogIndex,
+    /// Since its start, this node has applied all that a leader has called committed. Until then, it may know an older snapshot than it
+    /// knew before the start.
+    pub is_confirmed: bool,
     pub log_start: LogIndex,
     /// This node leads in this term, and writes the outputs from this one on.
     pub leading: Option<(Term, Sequence)>,
@@ -174,6 +177,8 @@ pub enum ServiceEvent {
 pub enum Phase {
     /// It has no state machine.
     Idle,
+    /// It has no state machine, and waits until the node knows which snapshot is the newest.
+    AwaitingCommit,
     Loading,
     Running,
     Paused,
@@ -290,7 +295,7 @@ impl Progress {
     }
 
     pub fn get(&self) -> ProgressView {
-        let phases = [Phase::Idle, Phase::Loading, Phase::Running, Phase::Paused, Phase::Outvoted];
+        let phases = [Phase::Idle, Phase::AwaitingCommit, Phase::Loading, Phase::Running, Phase::Paused, Phase::Outvoted];
         let phase = phases[self.phase.load(Ordering::Acquire) as usize];
         let next_index = LogIndex(self.next_index.load(Ordering::Acquire));
         ProgressView { phase, next_index, offset: Offset(self.offset.load(Ordering::Relaxed)) }
