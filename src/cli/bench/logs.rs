@@ -72,13 +72,18 @@ pub fn intervals(runs: &[Run]) -> io::Result<Vec<u8>> {
             let separator = if run.label.is_empty() { "" } else { "-" };
             (format!("{}{separator}end-to-end", run.label), &delivery.latency)
         });
-        for (tag, latency) in std::iter::once(acknowledged).chain(delivered) {
-            for (second, recorder) in (0..).zip(latency.by_second()) {
-                let tag = Tag::new(&tag).filter(|tag| !tag.is_empty());
-                let at = run.started + Duration::from_secs(second);
-                log.write_histogram(recorder.histogram(), at, Duration::from_secs(1), tag)
-                    .map_err(|error| io::Error::other(error.to_string()))?;
-            }
+        let series = Vec::from_iter(std::iter::once(acknowledged).chain(delivered));
+        let mut lines = Vec::new();
+        for (tag, latency) in &series {
+            lines.extend((0..).zip(latency.by_second()).map(|(second, recorder)| (second, tag, recorder)));
+        }
+        // A reader stops at the first line after the end of its range.
+        lines.sort_by_key(|(second, ..)| *second);
+        for (second, tag, recorder) in lines {
+            let tag = Tag::new(tag).filter(|tag| !tag.is_empty());
+            let at = run.started + Duration::from_secs(second);
+            log.write_histogram(recorder.histogram(), at, Duration::from_secs(1), tag)
+                .map_err(|error| io::Error::other(error.to_string()))?;
         }
     }
     Ok(out)
@@ -93,6 +98,7 @@ mod tests {
     use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 
     use super::{Run, format_percentiles, intervals, percentiles};
+    use crate::bench::delivery::Delivery;
     use crate::bench::run::tests::run;
 
     #[test]
@@ -135,6 +141,18 @@ mod tests {
         assert!(percentiles(&overload).contains("\n#[not valid: the rate was missed"));
         let log = String::from_utf8(intervals(&[overload]).unwrap()).unwrap();
         assert!(log.contains("\n#[not valid: the rate was missed"), "{log}");
+    }
+
+    #[test]
+    fn intervals_are_in_the_order_of_time() {
+        let delivery = Delivery { node_id: 2, latency: run().latency };
+        let log = intervals(&[Run { end_to_end: Some(delivery), ..run() }]).unwrap();
+        let starts =
+            Vec::from_iter(IntervalLogIterator::new(&log).filter_map(|entry| match entry.unwrap() {
+                LogEntry::Interval(interval) => Some(interval.start_timestamp()),
+                _ => None,
+            }));
+        assert!(starts.len() == 20 && starts.is_sorted(), "{starts:?}");
     }
 
     #[test]
