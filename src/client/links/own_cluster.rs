@@ -12,6 +12,8 @@
 //! A *start* identifies one run of a node, and has a count that grows with restarts. The checks record the starts for all clients of the
 //! `Cluster`, log warnings, and can send a ping. The caller closes the connection.
 
+use std::fmt::Display;
+
 use tercet_core::base::ids::{ClusterId, NodeId};
 use tercet_core::protocol::client::{ClientHelloAccept, ClientMessage, MemberAddress, MemberStart};
 
@@ -21,6 +23,8 @@ use crate::error::warn::warn;
 
 /// After the reboot of a machine, one of the two connections is dead. That shows within this many attempts.
 const FAILURES_BEFORE_WARNING: u32 = 3;
+/// The id of the ping that shows whether the process of an open connection still runs.
+const PROBE_ID: u64 = u64::MAX;
 
 /// Whether `other` is a start of the same data directory that can't have followed `known`.
 fn is_rival(known: MemberStart, other: MemberStart) -> bool {
@@ -135,28 +139,54 @@ impl Links {
     pub(super) fn check_for_copy(&mut self, new: LinkRef) -> Option<String> {
         let is_chosen = self.is_chosen(new);
         let earlier = self.compare_with_earlier(new.slot, is_chosen);
-        let (address, node) = match self.find_contradiction(new.slot) {
-            Some((open, node)) => {
-                // The open connection may lead to a process that has died. Then the ping fails, which ends the connection and the
-                // contradiction.
-                self.send(open, &ClientMessage::Ping { request_id: 0 });
-                (self.address_of(open).to_string(), node)
-            }
-            None => earlier?,
+        let contradiction = self.find_contradiction(new.slot);
+        let explain = |address: &str, node| {
+            format!(
+                "it knows another process as node {node} than {address} did, so one of them runs on a copy of the data"
+            )
         };
-        let text = format!(
-            "it knows another process as node {node} than {address} did, so one of them runs on a copy of the data"
-        );
+        let mut text = earlier.map(|(address, node)| explain(&address, node));
+        if let Some((open, node)) = contradiction {
+            // The open connection may lead to a process that has died. Then the ping fails, which ends the connection and the
+            // contradiction.
+            self.send(open, &ClientMessage::Ping { request_id: PROBE_ID });
+            let suspicion = explain(&self.address_of(open).to_string(), node);
+            if is_chosen && text.is_none() {
+                let warning = advise_on_copy(&self.links[new.slot].address, &suspicion);
+                self.links[open.slot].warning_if_alive =
+                    self.has_later_start(new, open, node).then_some(warning);
+                return None;
+            }
+            text = Some(suspicion);
+        }
+        let text = text?;
         let link = &mut self.links[new.slot];
         if (is_chosen || link.failures >= FAILURES_BEFORE_WARNING) && !link.has_warned {
             link.has_warned = true;
-            warn(format_args!(
-                "{}: {text}; check the list of servers, and use `tercet restore` for copies",
-                link.address
-            ));
+            warn(format_args!("{}", advise_on_copy(&link.address, &text)));
         }
         (!is_chosen).then_some(text)
     }
+
+    /// False if the node of the new connection may only have missed a restart.
+    fn has_later_start(&self, new: LinkRef, open: LinkRef, node: NodeId) -> bool {
+        let count_at = |link: LinkRef| {
+            let members = &self.links[link.slot].starts.members;
+            members.iter().find(|member| member.node_id == node).map(|member| member.start.count)
+        };
+        count_at(new) >= count_at(open)
+    }
+
+    /// An answer to the probe proves that two processes run as the same node.
+    pub(super) fn note_pong(&mut self, slot: usize, request_id: u64) {
+        if let Some(warning) = self.links[slot].warning_if_alive.take_if(|_| request_id == PROBE_ID) {
+            warn(format_args!("{warning}"));
+        }
+    }
+}
+
+fn advise_on_copy(address: &impl Display, text: &str) -> String {
+    format!("{address}: {text}; check the list of servers, and use `tercet restore` for copies")
 }
 
 #[cfg(test)]

@@ -143,7 +143,8 @@ impl Links {
                     Flow::Next
                 }
                 _ if !ready => return Ok(Some("its first message is not a hello reply".to_owned())),
-                ServerMessage::Pong { .. } => {
+                ServerMessage::Pong { request_id } => {
+                    self.note_pong(slot, request_id);
                     handler.on_notice(link, &message);
                     Flow::Next
                 }

@@ -176,6 +176,10 @@ fn client_of_a_stopped_copy_stays_away_too() {
 fn client_warns_if_it_cannot_tell_a_copy() {
     let mut cluster = TestCluster::start(3);
     cluster.wait_in_sync();
+    // The copy serves clients only if its files say that the first election is over.
+    cluster.nodes[2].stop();
+    cluster.nodes[2].start();
+    cluster.wait_in_sync();
     let mut copy = make_copies(&cluster, Kind::Clone, 2).remove(0);
     cluster.nodes[2].stop();
     cluster.publish("real\n");
