@@ -253,9 +253,11 @@ impl Services {
                 && Some(report.offset) < reached
         };
         let reply_bytes = self.local.as_ref().map_or(0, LocalService::reply_bytes);
+        // Tables that have shrunk must not keep the log for as long as their last snapshot would justify.
+        let next_bytes = self.estimate_state_bytes().map_or(bytes, |estimate| estimate.min(bytes));
         let limit = |factor| {
             let for_replies = reply_bytes * (REPLIES_GROWTH_FACTOR - GROWTH_FACTOR);
-            bytes.saturating_mul(factor).saturating_add(for_replies).max(self.limits.growth_bytes_min)
+            next_bytes.saturating_mul(factor).saturating_add(for_replies).max(self.limits.growth_bytes_min)
         };
         let has_grown =
             grown_bytes >= limit(space.choose_factor()) || self.saves.row_bytes >= limit(GROWTH_FACTOR);
