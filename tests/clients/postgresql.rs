@@ -140,6 +140,27 @@ mod deep {
     }
 
     #[test]
+    fn restored_log_counts_no_payment_twice() {
+        let mut cluster = TestCluster::start(1);
+        let database = Database::create();
+        let running = start_program(&cluster, &database);
+        pay(&cluster, 1000, "");
+        expect_cents(&cluster, &database, 1000);
+        let backup = cluster.path("backup").display().to_string();
+        run(&["backup", "--servers", &cluster.servers(), "--output", &backup]).expect_code(0);
+        pay(&cluster, 1000, "");
+        expect_cents(&cluster, &database, 2000);
+        running.signal(Signal::TERM);
+        running.wait().expect_code(0);
+
+        cluster.restore(&backup);
+        // The publisher repeats its lost events.
+        pay(&cluster, 1000, "");
+        start_program(&cluster, &database).wait().expect_code(1).expect_note("that Tercet has lost");
+        assert_eq!(database.sum_cents(), 2000);
+    }
+
+    #[test]
     fn restored_database_and_other_cluster_are_noticed() {
         let cluster = TestCluster::start(1);
         let database = Database::create();
