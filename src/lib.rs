@@ -48,13 +48,13 @@
 pub use tercet_client::{
     Ack, Batch, Caller, Change, Client, Cluster, Committed, Consumer, ConsumerStatus, Due, DueTime, Error,
     ErrorKind, Event, Lock, Member, MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer,
-    Publisher, Readable, Reject, Reply, Row, ServiceClient, SharedCaller, SharedPublisher, StandbyProgress,
-    StartAt, StoredEvent, Subscriber, Table, TableStatus, Timer, Timers, Timing, TopicStatus, Transaction,
-    Transactions, Waker, Watcher, WorkerStatus, arm, wait,
+    Publisher, ReadFrom, Readable, Reject, Reply, Reset, ResetTo, Row, ServiceClient, SharedCaller,
+    SharedPublisher, StandbyProgress, StartAt, StoredEvent, Subscriber, Table, TableStatus, Timer, Timers,
+    Timing, TopicStatus, Transaction, Transactions, Waker, Watcher, WorkerStatus, arm, wait,
 };
 // For the clients in other languages.
 #[doc(hidden)]
-pub use tercet_client::{LogEnd, Read, ReadFrom, Reading, Reset, ResetTo, Until, Write, wait_for_clients};
+pub use tercet_client::{LogEnd, Read, Reading, Until, Write, wait_for_clients};
 pub use tercet_core::base::ids::{ClusterId, Incarnation};
 pub use tercet_core::entry::Durability;
 pub use tercet_core::protocol::client::NodeRole;

@@ -1,8 +1,8 @@
 //! Due times, and the rows that carry them. `agent/batcher/timers.rs` describes the whole way of a timer.
 //!
 //! A delayed event needs no message of its own. The client turns it into a row of the topic's table of timers, with the due time as an
-//! attribute. The attribute names its producer, so a copy that another producer publishes doesn't fire. This file only rewrites events, and
-//! warns of direct writes to a table of timers.
+//! attribute. The attribute names its producer, so a copy that another producer publishes doesn't fire. This file only rewrites and
+//! checks events.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,12 +14,15 @@ use tercet_core::entry::{
 };
 
 use super::error::Error;
-use super::error::warn::GivenWarnings;
 use super::publisher::event::Event;
 use super::system::{ns, unix_ns};
 
 /// A later time is a mistake, such as milliseconds in the place of seconds. In a duration, a year has 366 days.
 const AHEAD_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+/// An expiry can pass between a program's look at the clock and its put. An older one is a mistake, such as a duration in place of a time.
+const PASSED_MAX: Duration = Duration::from_secs(60);
+/// A read reports at least this much time, so that a program can put the row again with the same expiry.
+pub(super) const LEFT_MIN: Duration = Duration::from_millis(1);
 
 /// When a row expires, or when a delayed event is due. A `Duration` and a `SystemTime` convert to it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -27,7 +30,8 @@ pub enum DueTime {
     /// This long after the cluster has got the request. In the result of a read, it is the time that is left. No change of a wall
     /// clock affects it, and it can stand still while no majority of the nodes runs.
     After(Duration),
-    /// When the wall clocks of a majority of the nodes have reached this time. A time in the past is due at once.
+    /// When the wall clocks of a majority of the nodes have reached this time. A timer in the past fires at once. An expiry that has passed
+    /// by over a minute is an error, and so is one of zero.
     At(SystemTime),
 }
 
@@ -68,9 +72,25 @@ impl DueTime {
     /// A time on the log's clock counts from `log_time_ns`.
     pub(super) fn of_row(time: RowTime, log_time_ns: u64) -> Self {
         match time.clock {
-            DueClock::Log => Self::After(Duration::from_nanos(time.ns.saturating_sub(log_time_ns))),
+            DueClock::Log => {
+                Self::After(Duration::from_nanos(time.ns.saturating_sub(log_time_ns)).max(LEFT_MIN))
+            }
             DueClock::Unix => Self::At(UNIX_EPOCH + Duration::from_nanos(time.ns)),
         }
+    }
+
+    /// In other stores, an expiry of zero means 'never'. Here, such a put would succeed, and leave no row.
+    fn check_expiry(self, now_unix_ns: u64) -> Result<(), Error> {
+        let problem = match self {
+            Self::After(Duration::ZERO) => {
+                "0 would delete the row at once; for a row that stays, give no expiry"
+            }
+            Self::At(time) if unix_ns(time) < now_unix_ns.saturating_sub(ns(PASSED_MAX)) => {
+                "it has passed, so the row would be deleted at once; check the time and its unit, or delete the row"
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::BadName(format!("bad expiry: {problem}")))
     }
 
     #[doc(hidden)]
@@ -139,6 +159,8 @@ pub enum Timing<'a> {
     Now,
     /// The event puts a row.
     Expiring(DueTime),
+    /// The event puts a row whose expiry may have passed: a copy, or an output of a service, which must not depend on the release.
+    ExpiringUnchecked(DueTime),
     Later(&'a Due),
 }
 
@@ -178,12 +200,15 @@ impl Timing<'_> {
     ) -> Result<T, Error> {
         let time = match self {
             Self::Now => return send(event),
-            Self::Expiring(time) | Self::Later(&Due { time, .. }) => time.check(now_unix_ns)?,
+            Self::Expiring(time) => time.check_expiry(now_unix_ns).and_then(|()| time.check(now_unix_ns))?,
+            Self::ExpiringUnchecked(time) | Self::Later(&Due { time, .. }) => time.check(now_unix_ns)?,
         };
         let value = time.to_value(producer);
         let time = (time.clock.attribute(), value.as_bytes());
         let Self::Later(Due { name, .. }) = self else {
-            warn_of_direct_write(event.topic, None);
+            if matches!(self, Self::Expiring(_)) {
+                refuse_direct_write(event.topic, None)?;
+            }
             return send(event.with_attributes(&[&[time], event.attributes].concat()));
         };
 
@@ -211,22 +236,16 @@ impl Timing<'_> {
     }
 }
 
-/// A warning for a write to a table of timers that doesn't come from a timer.
-#[doc(hidden)]
-pub fn explain_direct_write(table: &str) -> Option<String> {
-    let topic = table.strip_prefix(LATER_PREFIX)?;
-    Some(format!(
-        "'{table}' is only for timers: a put disarms one or drops its attributes, and consumers can miss other events there; \
-         publish a delayed event to '{topic}' instead"
-    ))
-}
-
-/// Cancels get no warning.
+/// A put without a timer's attributes would disarm the timer with its key. A delete only cancels it.
 #[inline]
-pub(super) fn warn_of_direct_write(topic: &str, row: Option<&RowChange<'_>>) {
-    if topic.starts_with(LATER_PREFIX) && row.is_none_or(|row| row.value.is_some() && row.time.is_none()) {
-        static DIRECT_WRITES: GivenWarnings = GivenWarnings::new();
-        explain_direct_write(topic).into_iter().for_each(|mistake| DIRECT_WRITES.warn_once(mistake));
+pub(super) fn refuse_direct_write(topic: &str, row: Option<&RowChange<'_>>) -> Result<(), Error> {
+    match topic.strip_prefix(LATER_PREFIX) {
+        Some(target) if row.is_none_or(|row| row.value.is_some() && row.time.is_none()) => {
+            Err(Error::BadName(format!(
+                "'{topic}' is only for timers; publish a delayed event to '{target}' instead"
+            )))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -67,6 +67,10 @@ impl End {
     /// Call this for each event, before [`is_reached`](Self::is_reached).
     pub fn note_event(&mut self, offset: u64, written_unix_ns: u64) {
         if self.time.is_some_and(|time| written_unix_ns >= unix_ns(time)) {
+            // An earlier check was for a later end. This event may have the time of a wrong clock.
+            if offset < self.before {
+                self.unchecked = self.time;
+            }
             self.limit_to_offset(offset);
             self.time = None;
             self.ask_at = None;
@@ -115,7 +119,7 @@ impl End {
             );
             return Err(Error::WrongClock { text });
         }
-        cluster.check_clocks(time)?;
+        cluster.check_clocks_at(time, self.before)?;
         self.unchecked = None;
         Ok(())
     }

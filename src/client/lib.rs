@@ -59,7 +59,7 @@ pub use self::consumer::ERROR_BYTES_MAX;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::due_time::{Due, DueTime, Timing};
 #[doc(hidden)]
-pub use self::due_time::{check_timer_name, explain_direct_write, later_table};
+pub use self::due_time::{check_timer_name, later_table};
 #[doc(hidden)]
 pub use self::end::End;
 pub use self::error::Error;
@@ -89,7 +89,7 @@ pub use self::table::{
     Change, Lock, Row, Table, TableStatus, Timer, Timers, Transaction, Transactions, Watcher, Write,
 };
 #[doc(hidden)]
-pub use self::table::{REPLACED, RowPage, check_table_name};
+pub use self::table::{RowPage, check_table_name};
 pub use self::wait::{Client, Readable, arm, wait};
 #[doc(hidden)]
 pub use tercet_core::protocol::archive::{ArchiveChange, ArchiveReport};

@@ -314,9 +314,11 @@ fn node_without_leader_only_serves_reads() {
         .expect_code(3)
         .expect_line("Only a leader can change the members; if");
 
-    let read = run(&["subscribe", "--servers", &cluster.server(2), "--until-end"]).expect_code(0);
-    assert!(read.stdout == fs::read(EARTHQUAKES).unwrap());
-    assert!(read.stderr.contains("no leader within 1s"), "{}", read.stderr);
+    let read = |end: &[&str]| run(&[&["subscribe", "--servers", &cluster.server(2)], end].concat());
+    assert_eq!(read(&["--until-end"]).expect_code(3).expect_note("use --until-offset").text(), "");
+    let lines = fs::read_to_string(EARTHQUAKES).unwrap();
+    let end = (lines.lines().count() + 1).to_string();
+    assert!(read(&["--until-offset", &end]).expect_code(0).text() == lines);
 
     let rows = cluster.status();
     assert!(rows[0]["error"].is_string() && rows[1]["error"].is_string());

@@ -230,24 +230,24 @@ fn permission_for_a_name_covers_its_partitions() {
 #[test]
 fn consumer_receives_events_of_a_former_publisher_with_its_name() {
     let dir = tempfile::tempdir().expect("a directory");
-    let cluster = start_with_clients(dir.path(), "publish = ['jobs']");
+    let cluster = start_with_clients(dir.path(), "publish = ['prices.*']");
     let with = |name: &str| client(&cluster).with_tls_cert(dir.path().join(name)).expect("a certificate");
     let admin = with("admin.pem");
     // An administrator receives whole entries, others only the events that they may read.
     for (certificate, name) in [("admin.pem", "admin/worker"), ("billing.pem", "billing/worker")] {
         let before = admin.last_offset().expect("a leader").unwrap_or(0);
-        publish(&admin, name, "jobs", &["1", "2", "3"]);
-        publish(&admin, "other", "jobs", &["4"]);
+        publish(&admin, name, "prices.new", &["1", "2", "3"]);
+        publish(&admin, "other", "prices.new", &["4"]);
         run(&["producer", "delete", name, "--servers", &cluster.servers()]).expect_code(0);
         for _ in 0..2 {
             let start = StartAt::Offset(before + 1);
-            let mut consumer = with(certificate).consumer(name, start, "jobs").expect("its name");
+            let mut consumer = with(certificate).consumer(name, start, "prices.*").expect("its name");
             let waker = consumer.waker();
             let mut found = Vec::new();
             let ended = consumer.run(|job, outputs| {
                 found.push(String::from_utf8_lossy(job.body).into_owned());
                 for output in ["a", "b"] {
-                    outputs.send(Event::new("jobs", output))?;
+                    outputs.send(Event::new("prices.new", output))?;
                 }
                 if job.body == b"4" { Ok(waker.wake()?) } else { Ok(()) }
             });

@@ -22,7 +22,7 @@ const RULES: &[(&str, &[&str])] = &[
     ("stream", &[]),
     ("log", &["raft"]),
     ("archive", &["stream", "log", "protocol"]),
-    ("tables", &["stream", "protocol::client"]),
+    ("tables", &["stream", "protocol::client", "protocol::erased"]),
     ("agent", &["settings", "raft", "stream", "log", "protocol", "archive", "tables"]),
     ("runtime", &["settings", "raft", "stream", "log", "protocol", "archive", "agent"]),
     ("config", &["settings", "stream"]),

@@ -343,7 +343,7 @@ fn erased_event_is_applied_but_not_shown() {
     let erased = publish(&node, "secret", "4711");
     publish(&node, "other", "");
     let other = publish(&node, "other", "4712");
-    node.command(&["topic", "erase", "secret", "--all", "--yes"]).expect_code(0);
+    node.command(&["topic", "erase", "secret", "--all", "--yes"]).expect_erased();
     assert!(replay_build(&node, Change::OtherOutput, other, ..).to_string().contains("4712"));
 
     let check = |source: ReplaySource<'_>| {
@@ -372,7 +372,7 @@ fn output_of_a_later_erased_event_is_not_shown() {
     transaction.send(Event::new("secret", ""));
     node.client().transactions().commit(&transaction).unwrap();
     node.read("seen", 1, 2);
-    node.command(&["topic", "erase", "secret", "--all", "--yes"]).expect_code(0);
+    node.command(&["topic", "erase", "secret", "--all", "--yes"]).expect_erased();
     let difference = expect_difference(replay_build(&node, Change::MoreOutputs, 1, ..));
     assert!(difference.offset == 1 && !format!("{difference:?}").contains("secret"), "{difference}");
 }

@@ -1,9 +1,14 @@
 //! Whether events wait for a consumer.
 
-use tercet::{Cluster, Event, StartAt};
+use tercet::{Cluster, Consumer, Event, StartAt};
 
 use crate::cluster::{LIMIT, TestCluster, run};
-use crate::consumers::{client, open, publish};
+use crate::consumers::{client, publish};
+
+/// Its filter covers its outputs.
+fn open(client: &Cluster) -> Consumer {
+    client.consumer("worker", StartAt::Earliest, "jobs*").expect("a leader")
+}
 
 fn has_waiting(client: &Cluster) -> Option<bool> {
     client.consumer_status("worker").expect("a leader").time_waiting.map(|time| !time.is_zero())
@@ -17,7 +22,7 @@ fn only_events_of_its_topics_wait() {
     let mut consumer = open(&client);
     assert_eq!(has_waiting(&client), Some(true));
     let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("a job");
-    outputs.send(Event::new("jobs", "its own")).and_then(|()| consumer.commit(outputs)).expect("a leader");
+    outputs.send(Event::new("jobs.own", "")).and_then(|()| consumer.commit(outputs)).expect("a leader");
     drop(consumer);
     publish(&client, "p", "other", &["x"; 5000]);
     assert_eq!(has_waiting(&client), Some(false));
@@ -40,11 +45,11 @@ fn only_events_of_its_topics_wait() {
 fn events_of_a_publisher_with_its_name_wait() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);
-    let mut consumer = client.shared_consumer("worker", StartAt::Earliest, "jobs").expect("a leader");
+    let mut consumer = client.shared_consumer("worker", StartAt::Earliest, "jobs*").expect("a leader");
     publish(&client, "worker", "jobs", &["1"]);
     let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("a job");
     assert_eq!(has_waiting(&client), Some(true));
-    outputs.send(Event::new("jobs", "its own")).and_then(|()| consumer.commit(outputs)).expect("a leader");
+    outputs.send(Event::new("jobs.own", "")).and_then(|()| consumer.commit(outputs)).expect("a leader");
     consumer.flush().expect("a leader");
     assert_eq!(has_waiting(&client), Some(false));
 }
@@ -66,13 +71,13 @@ fn new_consumer_gets_a_new_search() {
     publish(&client, "p", "jobs", &["1"]);
     let mut consumer = open(&client);
     let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("a job");
-    outputs.send(Event::new("jobs", "its own")).and_then(|()| consumer.commit(outputs)).expect("a leader");
+    outputs.send(Event::new("jobs.own", "")).and_then(|()| consumer.commit(outputs)).expect("a leader");
     drop(consumer);
     client.reset_consumer("worker", StartAt::Offset(2)).expect("a leader");
     assert_eq!(has_waiting(&client), Some(false));
     client.delete_consumer("worker").expect("a leader");
     // The leader can't tell whether the new consumer will skip its predecessor's output.
-    drop(client.consumer("worker", StartAt::Offset(2), "jobs").expect("a leader"));
+    drop(client.consumer("worker", StartAt::Offset(2), "jobs*").expect("a leader"));
     assert_eq!(has_waiting(&client), Some(true));
 }
 

@@ -23,6 +23,7 @@ use tercet::base::ids::NodeId;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
 use tercet::ops::health::report::node_to_json;
 use tercet::ops::health::{ANSWER_TIMEOUT, Row};
+use tercet::protocol::client::IdsChange;
 use tercet::{Cluster, Event, NodeStatus};
 pub use tercet_test_nodes::{LIMIT, TestNode, wait_for};
 use tercet_test_nodes::{agreed_leader, are_in_sync, command_of};
@@ -100,6 +101,14 @@ impl CommandOutput {
     pub fn expect_note(self, part: &str) -> Self {
         assert!(self.stderr.contains(part), "'{part}' is not in: {}", self.stderr);
         self
+    }
+
+    /// Asserts that an erasure is in force. On a log without retention, the command must also say that the bytes stay.
+    #[track_caller]
+    pub fn expect_erased(self) -> Self {
+        let code =
+            if self.stderr.contains("its bytes stay, because the log is never trimmed") { 7 } else { 0 };
+        self.expect_code(code)
     }
 
     pub fn text(&self) -> String {
@@ -557,14 +566,16 @@ impl TestCluster {
 
     /// Reads all events of a topic from one node.
     pub fn read(&self, position: usize, topic: &str) -> Vec<u8> {
-        // On a busy machine an election may take longer than the command waits.
-        wait_for("a leader that reports the end of the log", || {
-            let arguments =
-                ["subscribe", "--servers", &self.server(position), "--topic", topic, "--until-end"];
-            let ended = run(&arguments).expect_code(0);
-            assert!(ended.stderr.is_empty() || ended.stderr.contains("no leader within"), "{}", ended.stderr);
-            ended.stderr.is_empty().then_some(ended.stdout)
-        })
+        let ended = run(&["subscribe", "--servers", &self.server(position), "--topic", topic, "--until-end"]);
+        assert_eq!(ended.stderr, "");
+        ended.expect_code(0).stdout
+    }
+
+    /// Lets the cluster forget the ids that these topics have now.
+    pub fn forget_ids(&self, pattern: &str) {
+        let client = tercet::Cluster::new(&self.servers()).expect("addresses").with_timeout(LIMIT);
+        client.change_ids(IdsChange::SetRule { pattern, age_ns: 1, reserve: 0 }).expect("a leader");
+        client.change_ids(IdsChange::RemoveRule { pattern }).expect("a leader");
     }
 
     /// Publishes lines to the topic `t`.

@@ -287,6 +287,7 @@ fn worker_needs_the_topics_of_all_partitions() {
     let (cluster, client) = start(1);
     let open = |filters: &[&str]| client.shared_consumer_of("mailer", StartAt::Latest, filters).map(drop);
     assert_eq!([open(&["jobs"]), open(&["jobs", "mails"])], [Ok(()), Ok(())]);
+    run_with(&["publish", "--servers", &cluster.servers(), "--topic", "jobs"], b"1\n").expect_code(0);
     let error = open(&["mails"]).expect_err("it lacks a topic").to_string();
     assert!(error.contains("`tercet consumer reset mailer --topic mails`"), "{error}");
     run(&["consumer", "reset", "mailer", "--topic", "mails", "--servers", &cluster.servers()]).expect_code(0);

@@ -162,7 +162,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "In a busy topic without a rule, ids last only {{ $value | humanizeDuration }}"
+          summary: "In a busy topic, ids last only {{ $value | humanizeDuration }}"
           playbook: docs/playbooks/ids-are-full.md
 
       - alert: TercetTablesAlmostFull

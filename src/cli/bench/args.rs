@@ -52,7 +52,7 @@ pub struct BenchOptions {
     /// nodes on this machine, in a temporary directory
     #[arg(long)]
     pub servers: Option<String>,
-    /// DANGER: run even if the load can push other events out of the log, or make the cluster forget their ids
+    /// DANGER: run even if the load can push other events out of the log, or make the cluster refuse their ids
     #[arg(long, requires = "servers")]
     pub yes: bool,
     #[command(flatten)]

@@ -3,7 +3,6 @@
 //! [`Mix`] has the share of each feature, from the command line. [`EventSource`] chooses the features of each event at random.
 //!
 //! So a benchmark can show the cost of each feature. [`EventSource::try_send`] publishes the event, and so can put a row or set a timer.
-//! The cluster's table of ids has a limited size. When it is full, the ids of the load can push out those of other programs.
 
 use std::io::Write;
 use std::time::Duration;
@@ -39,7 +38,7 @@ pub struct Mix {
     /// Give each event other random bytes. By default all have the same ones, which the archive compresses to almost nothing
     #[arg(long)]
     pub random_bodies: bool,
-    /// Percentage of the events that have an id. The cluster then forgets the ids of other programs
+    /// Percentage of the events that have an id. During the run, a rule keeps these ids for a second
     #[arg(long, value_name = "PERCENT", default_value = "0", value_parser = parse_percent)]
     pub ids: f64,
     /// Percentage of the events that are rows, with 100,000 keys. They stay in the table `bench.rows`

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use tercet_client::{ArchiveChange, Cluster, Event, NodeStatus};
+use tercet_client::{ArchiveChange, Cluster, Event, IdsChange, NodeStatus};
 use tercet_core::base::text::shown;
 use tercet_core::entry::FOREVER_NS;
 use tercet_node::host::echo::Echo;
@@ -25,6 +25,9 @@ use crate::terminal::output;
 /// The timeout of the clients. It also limits the wait for the last acknowledgements, and for a restarted node.
 pub const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The rules for the load's ids have space for two million ids a second.
+const RESERVED_IDS: u32 = 2_000_000;
+const ID_AGE_NS: u64 = tercet_core::base::clock::NS_PER_S;
 const CLIENT_NAME: &str = "tercet bench";
 
 /// A node that answered.
@@ -112,14 +115,37 @@ impl Target {
         Ok(())
     }
 
-    /// Refuses a cluster in which the load could delete other programs' events, or displace their ids.
+    /// Gives each topic of the load a rule for its ids, unless it has one. An hour of the load's ids would fit into no cluster. Returns the
+    /// topics of the new rules.
+    pub fn add_id_rules(&self, topics: Vec<&'static str>) -> Result<Vec<&'static str>, Failure> {
+        if !self.cluster.is_administrator()? {
+            return Ok(Vec::new());
+        }
+        let reserve = RESERVED_IDS / topics.len() as u32;
+        let rules = self.cluster.list_ids()?.rules;
+        let mut added = topics;
+        added.retain(|topic| rules.iter().all(|rule| rule.pattern != *topic));
+        for pattern in &added {
+            self.cluster.change_ids(IdsChange::SetRule { pattern, age_ns: ID_AGE_NS, reserve })?;
+        }
+        Ok(added)
+    }
+
+    pub fn remove_id_rules(&self, topics: &[&str]) -> Result<(), Failure> {
+        for pattern in topics.iter().filter(|_| self.own.is_none()) {
+            self.cluster.change_ids(IdsChange::RemoveRule { pattern })?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a cluster in which the load could delete other programs' events, or take the space of their ids.
     pub fn check_harmless(&self, sends_ids: bool) -> Result<(), Failure> {
         let statuses = self.cluster.status()?;
         let mut answers = statuses.iter().flat_map(|(_, status)| status);
         let harm = if answers.any(|status| status.metrics.retention_bytes != u64::MAX) {
             "push events out of the log, because log.retention_bytes is set"
         } else if sends_ids {
-            "make the cluster forget or refuse ids"
+            "make the cluster refuse ids"
         } else {
             return Ok(());
         };

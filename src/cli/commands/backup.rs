@@ -353,7 +353,7 @@ fn describe_rules(rules: &RulesPlan, options: &RestoreOptions) -> Vec<String> {
     );
     if rules.can_have_erased_rows {
         lines
-            .push("warning: rows and timers are those of the point, so repeat the later erasures".to_owned());
+            .push("warning: the new cluster deletes the erased rows again, and these deletes have their keys, so repeat the later erasures".to_owned());
     }
     lines.extend(rules.incomplete.iter().map(|(pattern, first)| {
         format!(

@@ -21,7 +21,7 @@ use crate::terminal::output;
 #[derive(Args)]
 #[command(
     group = ArgGroup::new("rule").multiple(true),
-    after_help = "By default, an id lasts at least an hour, unless its own topic gets 100,000 newer ids first. A rule promises a time alone:\n\n  \
+    after_help = "By default, an id lasts at least an hour, and the cluster has space for about 1,000 ids a second. A rule gives some topics another time, and their own space:\n\n  \
   tercet ids --topic transfers --for 7d\n\n\
 If the cluster has no space to keep a promise, it refuses new ids. An id needs about 100 bytes of memory on each node, and up to 250 \
 during checkpoints. A change also applies to the ids that the cluster has, but brings back no forgotten id."
@@ -33,8 +33,8 @@ pub struct IdsOptions {
     /// How long an id lasts. Without --topic: in the topics without a rule
     #[arg(long = "for", value_name = "DURATION", group = "rule", value_parser = parse_age)]
     age_ns: Option<u64>,
-    /// With --topic: the number of ids that the rule reserves (default: 1000000). Otherwise: the most ids of a topic without a rule, up to 1000000
-    #[arg(long, group = "rule", value_parser = clap::value_parser!(u32).range(1..=i64::from(IDS_TOTAL_MAX)))]
+    /// The number of ids that the rule of --topic reserves (default: 1000000)
+    #[arg(long, group = "rule", requires = "topic", value_parser = clap::value_parser!(u32).range(1..=i64::from(IDS_TOTAL_MAX)))]
     max: Option<u32>,
     /// Remove the rule of --topic
     #[arg(long, group = "rule", requires = "topic", conflicts_with_all = ["age_ns", "max"])]
@@ -59,8 +59,8 @@ impl IdsOptions {
         match self.topic.as_deref() {
             Some(pattern) if self.remove => Some(IdsChange::RemoveRule { pattern }),
             Some(pattern) => Some(IdsChange::SetRule { pattern, age_ns, reserve: max }),
-            None if (age_ns, max, total) == (0, 0, 0) => None,
-            None => Some(IdsChange::Defaults { age_ns, ids_max: max, total }),
+            None if (age_ns, total) == (0, 0) => None,
+            None => Some(IdsChange::Defaults { age_ns, ids_max: 0, total }),
         }
     }
 }
@@ -75,19 +75,14 @@ pub fn run(ids_options: &IdsOptions) -> Outcome {
     {
         return Err(Failure::usage(format!("'{}' has no rule; `tercet ids` shows all", shown(pattern))));
     }
-    let change = ids_options.to_change();
-    change.map_or(Ok(()), |change| cluster.change_ids(change))?;
+    ids_options.to_change().map_or(Ok(()), |change| cluster.change_ids(change))?;
 
     // `last_offset` succeeds only if a quorum confirms the leader.
     cluster.last_offset()?;
     let listed = cluster.list_ids()?;
     let leader = cluster.leader_status()?;
     let ids = leader.metrics.ids;
-    let ids_max = match change {
-        // The status can be older than the change.
-        Some(IdsChange::Defaults { ids_max: max @ 1.., .. }) => max.into(),
-        _ => leader.metrics.ids_max,
-    };
+    let ids_max = leader.metrics.ids_max;
     let rows = cluster.with_timeout(options.timeout.min(ANSWER_TIMEOUT)).status_by_name()?;
     let times = rows.iter().filter_map(|(_, row)| Some(row.as_ref().ok()?.metrics.ids_remembered_ms));
     // A node reports zero if it has forgotten no id since its start. So the shortest time of any node counts.
@@ -105,7 +100,7 @@ pub fn run(ids_options: &IdsOptions) -> Outcome {
 struct Report {
     ids: u64,
     ids_max: u64,
-    /// The age of the newest id without a rule that was forgotten.
+    /// The age of the newest id that was forgotten, except those of rules with a time.
     remembered_ms: Option<u64>,
     listed: IdsReply<'static>,
 }
@@ -138,19 +133,19 @@ impl Report {
         let IdsReply { age_ns, total, rules, topics, .. } = &self.listed;
         let mut rows = vec![["TOPIC", "IDS", "MAX", "AN ID LASTS"].map(str::to_owned).to_vec()];
         for rule in rules {
-            let time = format!("{} (rule)", days_text(rule.age_ns));
+            let time = match rule.age_ns {
+                0 => format!("until {} newer ones (rule from the upgrade)", rule.reserve),
+                age_ns => format!("{} (rule)", days_text(age_ns)),
+            };
             rows.push(vec![rule.pattern.to_string(), rule.count.to_string(), rule.reserve.to_string(), time]);
         }
         for row in topics {
-            let time = match row.count >= ids_max && row.oldest_age_ns < *age_ns {
-                true => format!("{} (at its limit)", age_text(Duration::from_nanos(row.oldest_age_ns))),
-                false => days_text(*age_ns),
-            };
-            rows.push(vec![row.topic.to_string(), row.count.to_string(), ids_max.to_string(), time]);
+            let max = ids_max.to_string();
+            rows.push(vec![row.topic.to_string(), row.count.to_string(), max, days_text(*age_ns)]);
         }
         let table = if rows.len() > 1 { output::table(&rows) } else { String::new() };
         format!(
-            "{table}ids in the table: {ids} of {total}{forgotten}\nwithout a rule, an id lasts at least {}, unless its topic gets {ids_max} newer ids first\n",
+            "{table}ids in the table: {ids} of {total}{forgotten}\nwithout a rule, an id lasts at least {}\n",
             days_text(*age_ns)
         )
     }

@@ -87,6 +87,9 @@ pub struct PublishOptions {
     /// Take the id from this field, as for --key. A recent event with the same topic and id is stored only once
     #[arg(long, value_name = "FIELD")]
     pub id: Option<String>,
+    /// Treat the ids of copied events as ids. By default, a line with an `offset` gets its id as the attribute copied.id
+    #[arg(long)]
+    pub keep_ids: bool,
     /// Delay each event by this time. Readers get it exactly once, and never early
     #[arg(long, value_name = "DURATION", group = "delay", conflicts_with = "rows", allow_hyphen_values = true, value_parser = parse_delay)]
     pub after: Option<Duration>,
@@ -270,6 +273,7 @@ impl PublishOptions {
             are_rows: self.rows,
             are_exported: false,
             repeats_timers: false,
+            keeps_ids: self.keep_ids,
             trace: None,
             skips_bad_keys: self.skip_bad_keys,
             due: due.map(|due| Due { name: self.name.as_ref().map(|name| name.as_bytes().to_vec()), ..due }),

@@ -139,7 +139,7 @@ fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
     if answers.iter().any(|status| status.metrics.events_wait_for_space) {
         let disks = describe_refusals(answers.iter().copied());
         return unavailable(format!(
-            "the cluster accepts no events: {}; free space, or shorten a rule with `tercet topic keep`",
+            "the cluster accepts no events: {}; free space, set log.retention_bytes, or shorten a rule with `tercet topic keep`",
             if disks.is_empty() { "disk full" } else { &disks }
         ));
     }

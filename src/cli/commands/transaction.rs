@@ -48,7 +48,7 @@ fn commit_input(input: &Path, options: &ClusterOptions) -> Outcome {
     let json = read_json(input)?;
     interrupt.check()?;
     let transaction = parse(&json, &id_prefix(&cluster)).map_err(Failure::usage)?;
-    let Stored { committed, warnings, .. } = commit(&cluster, &transaction)?;
+    let Stored { committed, warnings } = commit(&cluster, &transaction)?;
 
     for warning in warnings {
         output::print_stderr(format_args!("warning: {warning}"));

@@ -21,6 +21,8 @@ pub const UNAVAILABLE: u8 = 3;
 pub const CORRUPT: u8 = 4;
 /// A signal interrupted the command.
 pub const INTERRUPTED: u8 = 5;
+/// An erasure is in force, but the log is never trimmed.
+pub const BYTES_STAY: u8 = 7;
 
 #[derive(Debug)]
 pub struct Failure {

@@ -8,7 +8,7 @@
 //! Only `change_archive` changes the cluster. The other calls only read; they need `&mut` for the connections.
 
 use tercet_core::base::bytes::ByteReader;
-use tercet_core::base::ids::Offset;
+use tercet_core::base::ids::{ClusterId, Offset};
 use tercet_core::entry::{ArchiveRules, ArchivedTopics, FOREVER_NS, Passing, Span};
 use tercet_core::protocol::archive::{
     ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
@@ -249,6 +249,21 @@ impl Cluster {
 
     pub fn count_archived(&self, filter: &str, end: Offset) -> Result<ArchivedTopics, Error> {
         Requester::new(self)?.count_archived(filter, Span::new(Offset(1), end))
+    }
+
+    /// If this cluster was restored from that one, the offset before which both have the same events.
+    pub(crate) fn find_common_end(&self, cluster_id: ClusterId) -> Result<Option<u64>, Error> {
+        let found =
+            Requester::new(self)?.ask_archive(
+                ArchiveQuestion::Origin { cluster_id },
+                |answer| match *answer {
+                    ArchiveAnswer::Origin { end } => {
+                        Some(Verdict::Done((end > Offset::ZERO).then_some(end.0)))
+                    }
+                    _ => None,
+                },
+            );
+        if matches!(found, Err(Error::NeedsUpgrade { .. })) { Ok(None) } else { found }
     }
 
     /// Returns when the change is committed. [`Error::BadName`]: the leader has refused it.

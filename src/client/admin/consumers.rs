@@ -245,8 +245,10 @@ impl Cluster {
         self.delete_consumer_with(name, false)
     }
 
-    /// `is_forced`: the consumer is also deleted if its state has rows. Those stay.
-    #[doc(hidden)]
+    /// Like [`delete_consumer`](Self::delete_consumer). With `is_forced`, the consumer is also deleted if its state has rows. Those stay.
+    ///
+    /// # Errors
+    /// As for `delete_consumer`.
     pub fn delete_consumer_with(&self, name: &str, is_forced: bool) -> Result<ConsumerStatus, Error> {
         check_consumer_name(name)?;
         let status = self.consumer_status(name);

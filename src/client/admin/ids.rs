@@ -1,6 +1,6 @@
 //! Shows and changes how long the ids of events last.
 
-use tercet_core::base::limits::{IDS_MAX, TOPIC_BYTES_MAX};
+use tercet_core::base::limits::TOPIC_BYTES_MAX;
 use tercet_core::protocol::client::{ClientMessage, IdsChange};
 
 use super::members::judge_rule_change;
@@ -9,17 +9,6 @@ use crate::error::Error;
 use crate::requests::single::Requester;
 
 impl Cluster {
-    /// Sets how many ids a topic without a rule keeps at most, from 1 to 1,000,000. Each needs 100 to 250 bytes on every node.
-    ///
-    /// # Errors
-    /// The number is out of range, or there is no leader in time.
-    pub fn set_ids_max(&self, max: u32) -> Result<(), Error> {
-        if !(1..=IDS_MAX).contains(&max) {
-            return Err(Error::BadName(format!("bad limit of ids {max}: use 1 to {IDS_MAX}")));
-        }
-        self.change_ids(IdsChange::Defaults { age_ns: 0, ids_max: max, total: 0 })
-    }
-
     /// Returns when the change is committed. [`Error::BadName`]: the leader has refused it.
     #[doc(hidden)]
     pub fn change_ids(&self, change: IdsChange<'_>) -> Result<(), Error> {

@@ -337,7 +337,7 @@ impl Cluster {
         })
     }
 
-    /// All producers that the cluster remembers, sorted by name.
+    /// All producers that the cluster remembers and this client may use, sorted by name.
     ///
     /// # Errors
     /// There is no leader in time.
@@ -345,7 +345,8 @@ impl Cluster {
         let mut requester = Requester::new(self)?;
         let mut all: Vec<Producer> = Vec::new();
         loop {
-            let page = requester.list_producers(all.last().map_or("", |last| &last.name))?;
+            // A space sorts before each name.
+            let page = requester.list_producers(all.last().map_or(" ", |last| &last.name))?;
             if page.is_empty() {
                 return Ok(all);
             }

@@ -6,6 +6,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tercet_core::base::clock::CLOCK_ERROR_NS_MAX;
 use tercet_core::base::ids::Offset;
 use tercet_core::base::units::utc_text;
 use tercet_core::entry::{Span, TopicRow};
@@ -52,7 +53,7 @@ impl Cluster {
         if time != UNIX_EPOCH {
             self.check_kept(time, offset)?;
         }
-        self.check_clocks(time).map(|()| offset)
+        self.check_clocks_at(time, offset).map(|()| offset)
     }
 
     /// Like [`offset_at`](Self::offset_at), but a reader of these filters that starts there misses no event. It also finds the events of
@@ -94,7 +95,7 @@ impl Cluster {
         warnings: &mut Vec<String>,
     ) -> Result<u64, Error> {
         let offset = self.find_first_since(reader, time, warnings)?;
-        self.check_clocks(time).map(|()| offset)
+        self.check_clocks_at(time, offset).map(|()| offset)
     }
 
     /// The first event from `time` on, even if earlier times follow it.
@@ -116,7 +117,7 @@ impl Cluster {
 
         // The log doesn't have all events from this time on, but the archive may have those of this reader.
         let start = Requester::new(self)?.find_in_archive(reader, unix_ns(time))?;
-        if start.is_complete || self.are_deleted_older(reader, time, start.offset) {
+        if start.is_complete || self.are_deleted_older(reader, time, start.offset)? {
             Ok(start.offset)
         } else {
             Err(Error::TimeTrimmed { time, first_offset: start.offset })
@@ -124,12 +125,15 @@ impl Cluster {
     }
 
     /// Whether the topic lists show that the reader has no event of this time or later before the offset `end`.
-    fn are_deleted_older(&self, reader: Reader<'_>, time: SystemTime, end: u64) -> bool {
-        let Reader::Filter(filter) = reader else { return false };
+    fn are_deleted_older(&self, reader: Reader<'_>, time: SystemTime, end: u64) -> Result<bool, Error> {
+        let filter = match reader {
+            Reader::Filter(filter) => filter.into(),
+            Reader::Consumer(name) => self.fetch_binding(name)?.filter,
+        };
         let is_no_loss =
             |row: &TopicRow| row.first_offset.0 >= end || row.last_written_unix_ns < unix_ns(time);
-        let rows = self.list_deleted(filter, Span::new(Offset(1), Offset(end)));
-        rows.is_some_and(|rows| rows.iter().all(|(_, row)| is_no_loss(row)))
+        let rows = self.list_deleted(&filter, Span::new(Offset(1), Offset(end)));
+        Ok(rows.is_some_and(|rows| rows.iter().all(|(_, row)| is_no_loss(row))))
     }
 
     /// Whether the archive has an event from `time` on, although the log has an earlier event. A wrong clock can cause that. `offset` is
@@ -160,6 +164,13 @@ impl Cluster {
     /// Fails unless the events before and after this time are known to be in order.
     #[doc(hidden)]
     pub fn check_clocks(&self, time: SystemTime) -> Result<(), Error> {
+        self.check_clocks_at(time, 0)
+    }
+
+    /// Like `check_clocks`, if the offset `found` stands for the time. Earlier events whose time is still in the future then do no harm.
+    #[doc(hidden)]
+    pub fn check_clocks_at(&self, time: SystemTime, found: u64) -> Result<(), Error> {
+        let future_ns = self.system.unix_ns().saturating_add(CLOCK_ERROR_NS_MAX);
         if time == UNIX_EPOCH {
             return Ok(());
         }
@@ -167,6 +178,11 @@ impl Cluster {
         Requester::new(self)?.ask_archive(question, |answer| match *answer {
             // The leader knows no clock step over this time.
             ArchiveAnswer::ClockStep { offset: Offset::ZERO, .. } => Some(Verdict::Done(())),
+            ArchiveAnswer::ClockStep { offset, from_unix_ns, .. }
+                if offset.0 <= found && (unix_ns(time)..from_unix_ns).contains(&future_ns) =>
+            {
+                Some(Verdict::Done(()))
+            }
             ArchiveAnswer::ClockStep { offset, from_unix_ns, to_unix_ns } => {
                 let step = describe_clock_step(offset.0, from_unix_ns, to_unix_ns);
                 let text =

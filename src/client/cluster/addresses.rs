@@ -42,19 +42,6 @@ struct Known {
     has_foreign_address: bool,
     /// The addresses that nodes have reported for the members. The latest report is at the end.
     reported: Vec<NodeAddress>,
-    /// This stays when a new cluster replaces the old one.
-    first_cluster: FirstCluster,
-}
-
-/// A new client accepts any cluster at its addresses, but a restored cluster uses old offsets again for other rows.
-#[derive(Clone, Copy, Debug, Default)]
-struct FirstCluster {
-    /// The id of the first connection. Its first half is the same for all purposes, and a restore changes it.
-    any_id: Option<ClusterId>,
-    /// The first id for publishers and subscribers. It also changes if the nodes are formatted again with the same settings.
-    stream_id: Option<ClusterId>,
-    /// A later connection has reached another cluster.
-    is_replaced: bool,
 }
 
 impl Known {
@@ -134,24 +121,11 @@ impl KnownAddresses {
             // A new cluster has replaced the old cluster. Only the latest `starts` stays, because this handshake has just stored it.
             let starts = Vec::from_iter(known.starts.pop());
             let seen_processes = starts.iter().flat_map(|last| last.starts.members.clone()).collect();
-            *known = Known { starts, seen_processes, first_cluster: known.first_cluster, ..Known::default() };
+            *known = Known { starts, seen_processes, ..Known::default() };
         }
         known.set_cluster_id(purpose, cluster);
         known.listed.retain(|answer| answer.address != *listed);
         known.listed.push(NodeAddress { node, address: listed.clone() });
-    }
-
-    /// A client uses a connection that has got this id. `stream_id` is the cluster's id for publishers and subscribers, if it is known.
-    pub(crate) fn note_used_cluster(&self, id: ClusterId, stream_id: Option<ClusterId>) {
-        let Some(mut known) = lock_unless_forked(&self.0) else { return };
-        let first = &mut known.first_cluster;
-        first.is_replaced |= !first.any_id.get_or_insert(id).has_same_origin(id);
-        first.is_replaced |= stream_id.is_some_and(|id| *first.stream_id.get_or_insert(id) != id);
-    }
-
-    /// Whether the clients have used two clusters.
-    pub(crate) fn is_cluster_replaced(&self) -> bool {
-        self.read(|known| known.first_cluster.is_replaced)
     }
 
     pub(crate) fn note_starts(&self, starts: ListedStarts) {

@@ -271,12 +271,6 @@ impl Cluster {
         self.leave_pool()
     }
 
-    /// Whether the clients of this value and its clones have used two clusters, for example before and after a restore.
-    #[doc(hidden)]
-    pub fn is_replaced(&self) -> bool {
-        self.addresses.is_cluster_replaced()
-    }
-
     /// True: publishers and consumers wait through an outage of any length, also while they are opened. In place of each
     /// [temporary](Error::is_temporary) error, they log a warning and continue to wait. Calls with a timeout of their own still
     /// return after it. Subscribers, tables and other calls fail as usual.

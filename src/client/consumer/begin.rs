@@ -93,6 +93,12 @@ impl Consumer {
         }
     }
 
+    /// Whether the next `commit` can wait for the cluster. An event loop must then call it on another thread.
+    #[doc(hidden)]
+    pub fn may_commit_wait(&self) -> bool {
+        self.standby.as_ref().is_some_and(|standby| standby.read_until().is_some())
+    }
+
     /// Ends a program that has stood by, before it writes outputs from an old state.
     fn check_state(&mut self, outputs: &[Outputs]) -> Result<(), Error> {
         let has_asked = outputs.iter().any(Outputs::was_asked);

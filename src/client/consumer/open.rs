@@ -40,7 +40,7 @@ impl Cluster {
     /// of the nodes), and a publisher can't use the same name.
     ///
     /// # Errors
-    /// The name or the filter is not allowed, the consumer has further topics or a state, unread events were deleted, the log doesn't have the
+    /// The name or the filter is not allowed, the consumer would skip events of an added or a dropped topic, it has a state, unread events were deleted, the log doesn't have the
     /// offset where a new consumer starts, or there is no leader in time.
     pub fn consumer(&self, name: &str, start: StartAt, filter: &str) -> Result<Consumer, Error> {
         self.consumer_of(name, start, &[filter])
@@ -50,7 +50,7 @@ impl Cluster {
     ///
     /// Each event belongs to one of 64 partitions, and each partition to one program at a time. Events with the same value of the
     /// attribute `key` are in the same partition, so they are handled one after the other, in order. Events without it have no order.
-    /// All programs must use the same filter. A shared consumer counts as 64 names.
+    /// If their filters differ, only the programs with the most topics, or else the newest filter, get events. A shared consumer counts as 64 names.
     ///
     /// ```no_run
     /// # use tercet::{Cluster, Event, StartAt};
@@ -158,9 +158,9 @@ fn open(cluster: &Cluster, wanted: &Wanted<'_>) -> Result<Consumer, Error> {
     assert!(wanted.read.attributes.is_empty(), "a consumer's position would skip the other events");
     let filter = Filter::parse(wanted.read.filters)?;
     if filter.names(&dead_letter_topic(name)) {
-        warn(format_args!(
+        return Err(Error::BadName(format!(
             "consumer '{name}' doesn't receive its own dead letters; use another name to read them"
-        ));
+        )));
     }
     cluster.retry("consumer", name, || open_once(cluster, wanted, &filter))
 }
@@ -189,11 +189,10 @@ fn begin_new(
     let subscriber = cluster.open_start(filter, from)?.into_subscriber();
     let position = Offset(subscriber.position().offset);
     let passing = subscriber.passing();
-    // Before that offset, the consumer gets only the kept tables. The warning comes first, because only a new consumer gives it.
+    // Before that offset, the consumer gets only the kept tables.
     let first_complete = position.max(passing.before);
     if from == ReadFrom::At(StartAt::Earliest) && first_complete > Offset(1) {
-        let is_read = |other: &str| other != wanted.table && filter.matches(other);
-        cluster.warn_of_deleted_rows(wanted.name, is_read);
+        cluster.check_rows_are_stored(wanted.name, filter, wanted.table)?;
     }
 
     // A single position needs no agreement: the program that gets the name stores its start.

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
 
 use tercet_core::base::ids::{Offset, Sequence};
 use tercet_core::base::limits::{
@@ -19,12 +20,14 @@ use tercet_core::entry::{
 };
 
 use super::partitions::Progress;
-use crate::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
+use crate::due_time::{Due, DueTime, Timing, disarm_copy, refuse_direct_write, without_time};
 use crate::error::Error;
 use crate::publisher::Event;
 use crate::subscriber::StoredEvent;
 use crate::system::System;
 use crate::table::{StateOfEvent, Write, check_key};
+
+const START_OF_2000: Duration = Duration::from_secs(946_684_800);
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
 const POSITION: &str = "tercet.position";
@@ -99,6 +102,8 @@ pub struct Outputs {
     state: Option<StateOfEvent>,
     /// The event's trace, which the outputs inherit.
     trace: Option<Box<Trace>>,
+    /// The consumer's filter.
+    filter: Option<Arc<str>>,
 }
 
 impl Outputs {
@@ -114,8 +119,13 @@ impl Outputs {
         Self { number, is_takeover, state, ..self }
     }
 
+    pub(super) fn with_filter(self, filter: &Arc<str>) -> Self {
+        Self { filter: Some(Arc::clone(filter)), ..self }
+    }
+
     pub(super) fn with_trace_of(self, event: &StoredEvent<'_>) -> Self {
-        Self { trace: Trace::of(event.attributes).map(Box::new), ..self }
+        let read = if self.is_of_service() { Trace::for_service } else { Trace::of };
+        Self { trace: read(event.attributes).map(Box::new), ..self }
     }
 
     pub(super) fn with_system(self, system: Arc<dyn System>) -> Self {
@@ -168,6 +178,7 @@ impl Outputs {
             has_rows: false,
             state: None,
             trace: None,
+            filter: None,
         }
     }
 
@@ -242,10 +253,21 @@ impl Outputs {
         self.note_error(added)
     }
 
+    /// A service must compute the same outputs as in earlier releases, so no later check applies to it.
+    const fn is_of_service(&self) -> bool {
+        self.position.is_none()
+    }
+
     fn add_timed(&mut self, event: Event<'_>, timing: Timing<'_>) -> Result<(), Error> {
-        if matches!(timing, Timing::Now) {
-            return self.add(event, false);
-        }
+        let timing = match timing {
+            Timing::Now => return self.add(event, false),
+            Timing::Expiring(time) if self.is_of_service() => Timing::ExpiringUnchecked(time),
+            // A consumer that catches up computes times that have passed. But a time of the last century is a duration by mistake.
+            Timing::Expiring(time @ DueTime::At(at)) if at >= UNIX_EPOCH + START_OF_2000 => {
+                Timing::ExpiringUnchecked(time)
+            }
+            _ => timing,
+        };
         let writer = Arc::clone(&self.writer);
         let offset = self.event;
         let number = self.count;
@@ -320,6 +342,12 @@ impl Outputs {
         self.note_error(value)
     }
 
+    /// Whether [`get`](Self::get) needs no round trip for this key.
+    #[doc(hidden)]
+    pub fn is_cached(&self, key: &[u8]) -> bool {
+        self.state.as_ref().is_none_or(|state| state.is_cached(key))
+    }
+
     fn read_value(&self, table: &str, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let Some(own) = self.state.as_ref().filter(|own| own.table() == table) else {
             let advice = match self.position {
@@ -346,13 +374,26 @@ impl Outputs {
         }
 
         let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
-        warn_of_direct_write(event.topic, row.as_ref());
+        if !self.is_of_service() {
+            refuse_direct_write(event.topic, row.as_ref())?;
+        }
+        // A prefix often covers the outputs, and a consumer of a table may change its rows. Neither expects to get them.
+        if row.is_none()
+            && self.filter.as_ref().is_some_and(|filter| filter.split(' ').any(|part| part == event.topic))
+        {
+            return Err(Error::BadName(format!(
+                "the consumer reads the topic '{}', but would never get its own output; send it with `send_later`, or to another topic",
+                event.topic
+            )));
+        }
         if let Some(row) = row {
             check_key(row.key)?;
             // A service must compute the same outputs as in earlier releases, so its copy has no expiry.
-            if let Some(expiry) = DueTime::of_copy(&row).filter(|_| !has_time && self.position.is_some()) {
-                return self
-                    .add_timed(event.with_attributes(&without_time(&event)), Timing::Expiring(expiry));
+            if let Some(expiry) = DueTime::of_copy(&row).filter(|_| !has_time && !self.is_of_service()) {
+                return self.add_timed(
+                    event.with_attributes(&without_time(&event)),
+                    Timing::ExpiringUnchecked(expiry),
+                );
             }
             if !has_time && let Some(attributes) = disarm_copy(&event, &row, &self.writer) {
                 return self.add(event.with_attributes(&attributes), false);

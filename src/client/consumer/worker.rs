@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet_core::base::ids::Offset;
+use tercet_core::base::limits::STORED_FILTER_BYTES_MAX;
 use tercet_core::protocol::client::{Assignment, ClientMessage, Work};
 
 use super::lease::{Lease, WorkRequest};
 use super::takeover::Takeover;
-use crate::error::warn::warn;
 use crate::links::{LinkRef, Links};
 use crate::system::System;
 
@@ -49,10 +49,8 @@ pub(super) struct Worker {
     is_new: bool,
     /// A random number by which the leader recognizes this program on each connection.
     id: u64,
-    filter: String,
+    filter: Arc<str>,
     table: String,
-    /// The warning about different filters was logged.
-    has_warned: bool,
     started_unix_ns: u64,
     lease: Lease,
     /// The partitions that this program is opening, has open, or still has to finish.
@@ -80,9 +78,8 @@ impl Worker {
             is_shared,
             is_new,
             id: system.random(),
-            filter: filter.to_owned(),
+            filter: filter.into(),
             table: String::new(),
-            has_warned: false,
             resets: 0,
             started_unix_ns: system.unix_ns(),
             lease: Lease::default(),
@@ -119,7 +116,7 @@ impl Worker {
         &self.name
     }
 
-    pub fn filter(&self) -> &str {
+    pub const fn filter(&self) -> &Arc<str> {
         &self.filter
     }
 
@@ -224,6 +221,8 @@ impl Worker {
             is_shared,
             is_new,
             filter_crc: crc32fast::hash(self.filter.as_bytes()),
+            // The opening refuses a longer filter, with its reason.
+            filter: if self.filter.len() <= STORED_FILTER_BYTES_MAX { &self.filter } else { "" },
             worker,
             started_unix_ns,
             assigned,
@@ -240,14 +239,6 @@ impl Worker {
         // A shared consumer has all 64 partitions, and any other consumer only partition 0.
         let all = if self.is_shared { u64::MAX } else { 1 };
         if self.lease.on_reply(reply.request_id & !WORK_ID, reply.partitions & all, now_ns) {
-            if reply.filters_differ && !self.has_warned {
-                self.has_warned = true;
-                warn(format_args!(
-                    "the programs of consumer '{}' have different filters, so each one skips events that only others want; use one \
-                     filter, or two names",
-                    self.name
-                ));
-            }
             self.last_offset = reply.last_offset;
             self.resets = reply.resets;
             self.other = (!reply.other.is_empty()).then(|| OtherProgram {

@@ -176,8 +176,8 @@ pub enum Error {
     },
     /// The position is not from this cluster.
     #[error(
-        "position {position} belongs to another cluster than {server}; if this cluster was restored from it, start at the \
-         position's offset, but not later than one after the offset that `tercet restore` printed"
+        "position {position} belongs to another cluster than {server}; if this cluster was restored from it, the events \
+         before that position may be lost; start one after the offset that `tercet restore` printed, or earlier"
     )]
     WrongPosition {
         /// The node.

@@ -126,7 +126,6 @@ impl Links {
             {
                 return Ok(Some(reason));
             }
-            self.addresses.note_used_cluster(accept.cluster_id, self.stream_id_of(link, accept));
         }
         self.use_connection(link, accept, handler)
     }

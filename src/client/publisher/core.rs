@@ -12,7 +12,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tercet_core::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use tercet_core::entry::{ID_ATTRIBUTE, REPLY_ATTRIBUTE, RowChange, SumMark, check_id, check_key};
+use tercet_core::entry::{
+    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, REPLY_ATTRIBUTE, RowChange, SumMark, check_id, check_key,
+};
 use tercet_core::protocol::client::{
     ClientMessage, Condition, Conditions, Publish, PublishKind, ServerMessage,
 };
@@ -24,7 +26,7 @@ use super::pending::Pending;
 use super::repetition::Repetition;
 use crate::cluster::Cluster;
 use crate::cluster::notice::Notice;
-use crate::due_time::{DueTime, Timing, disarm_copy, warn_of_direct_write, without_time};
+use crate::due_time::{DueTime, Timing, disarm_copy, refuse_direct_write, without_time};
 use crate::error::Error;
 use crate::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
 use crate::requests::queue::{Answer, Requests};
@@ -172,10 +174,16 @@ impl Core {
         id.map_or(Ok(()), |(_, id)| check_id(id)).map_err(Error::BadName)?;
         let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
         row.map_or(Ok(()), |row| check_key(row.key)).map_err(Error::BadName)?;
+        // The retry of a dead letter makes no row, and only its consumer gets it.
+        let is_retry =
+            || row.is_none() && event.attributes.iter().any(|(name, _)| *name == DEAD_LETTER_ATTRIBUTE);
+        refuse_direct_write(event.topic, row.as_ref()).or_else(|error| is_retry().ok_or(error))?;
         if let Some(copy) = row.filter(|row| !has_time && row.time.is_some()) {
             if let Some(expiry) = DueTime::of_copy(&copy) {
-                return self
-                    .push_timed(&event.with_attributes(&without_time(event)), Timing::Expiring(expiry));
+                return self.push_timed(
+                    &event.with_attributes(&without_time(event)),
+                    Timing::ExpiringUnchecked(expiry),
+                );
             }
             if let Some(attributes) = disarm_copy(event, &copy, &self.name) {
                 return self.push_as_it_is(&event.with_attributes(&attributes), false);
@@ -190,7 +198,6 @@ impl Core {
             // `Sequence(1)` is a placeholder: the outbox assigns the sequence.
             self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?
         };
-        warn_of_direct_write(event.topic, row.as_ref());
         Ok(sequence)
     }
 

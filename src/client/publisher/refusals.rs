@@ -43,6 +43,13 @@ impl Core {
         self.note_results();
     }
 
+    /// Puts back a refusal that has not reached the program yet.
+    pub(super) fn keep_refusal(&mut self, sequence: Sequence, error: Error) {
+        let place = self.refusals.partition_point(|refusal| refusal.sequence < sequence);
+        self.refusals.insert(place, Refusal { sequence, error });
+        self.note_results();
+    }
+
     /// Call this after each change of the refusals or the repetition.
     pub(super) fn note_results(&mut self) {
         self.repetition.take_if(|repetition| repetition.is_finished());

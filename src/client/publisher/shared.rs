@@ -91,7 +91,8 @@ impl SharedPublisher {
     }
 
     /// The first half of [`publish`](Self::publish), for event loops: it never waits. `None`: the window is full. Another thread must
-    /// then call [`finish_publish`](Self::finish_publish) once with the sequence.
+    /// then call [`finish_publish`](Self::finish_publish) once with the sequence. A refusal stays until [`end_publish`](Self::end_publish),
+    /// because the event loop may have cancelled the task that waits for it.
     #[doc(hidden)]
     pub fn try_start_publish(&self, event: Event<'_>) -> Result<Option<u64>, Error> {
         let mut engine = self.0.lock()?;
@@ -104,7 +105,32 @@ impl SharedPublisher {
     /// With a `failure`, this doesn't wait for an acknowledgement that is still missing.
     #[doc(hidden)]
     pub fn finish_publish(&self, sequence: u64, failure: Option<Error>) -> Result<Ack, Error> {
-        self.finish(Sequence(sequence), failure)?.1
+        let sequence = Sequence(sequence);
+        let engine = self.0.lock()?;
+        let (mut engine, acked) = match failure.filter(|_| engine.outbox().first() <= sequence) {
+            Some(reason) => (engine, Err(reason)),
+            None => self.wait_for_acks_before(engine, sequence.next()),
+        };
+        // The result of a cancelled task may be gone.
+        let is_awaited = engine.queue.requests.awaited.binary_search(&sequence).is_ok();
+        let ack = Self::find_ack(&mut engine, sequence, acked.and(is_awaited.ok_or(Error::Interrupted)));
+        let core = &mut engine.queue.requests;
+        match &ack {
+            Err(error @ Error::IdReused { .. }) => core.keep_refusal(sequence, error.clone()),
+            _ => core.forget_awaited(sequence),
+        }
+        ack
+    }
+
+    /// The task of this event has got its error, or was cancelled. In the second case, `flush` reports a refusal.
+    #[doc(hidden)]
+    pub fn end_publish(&self, sequence: u64, is_cancelled: bool) {
+        if let Ok(mut engine) = self.0.lock() {
+            let core = &mut engine.queue.requests;
+            core.forget_awaited(Sequence(sequence));
+            // The task has this error already.
+            let _ = core.report_refusal(|refused| refused.0 == sequence && !is_cancelled);
+        }
     }
 
     pub(super) fn finish(

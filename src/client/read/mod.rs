@@ -6,7 +6,6 @@
 //!
 //! Opening a read asks the nodes and subscribes. In this folder, only `reset.rs` changes what the cluster stores.
 
-mod log_end;
 mod reset;
 mod start;
 
@@ -32,19 +31,18 @@ pub enum ReadFrom {
     /// The first event that was written at this time or later. `UNIX_EPOCH` stands for the earliest stored event.
     Time(SystemTime),
     /// The reader passes exactly these missing events, for example because it continues an earlier read.
+    #[doc(hidden)]
     Passing(StartAt, Passing),
 }
 
-/// Whether a read ends with the events that exist at its start, and who says which those are.
+/// Whether a read ends with the events that exist at its start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LogEnd {
     /// It also gets later events.
     #[default]
     Follow,
-    /// Without a leader, the read fails.
+    /// Only the leader knows that end, so without a leader the read fails.
     OfLeader,
-    /// Like `OfLeader`. But if the user has named only one node, that node can say it too.
-    OfNamedNode,
 }
 
 /// A read ends at the first of these.
@@ -190,7 +188,7 @@ impl Cluster {
         read.attributes.iter().try_for_each(|(name, value)| filter.require(name, value))?;
         let mut warnings = Vec::new();
         // Before the subscription, because the end is the last event at the time of this call.
-        let end = self.resolve_read_end(&read.until, &mut warnings)?;
+        let end = self.resolve_read_end(&read.until)?;
         let mut reading = self.open_start(&filter, read.from)?;
         if let (ReadFrom::At(StartAt::Offset(offset)), Some(last)) = (read.from, end.committed_last())
             && offset > last + 1
@@ -204,17 +202,16 @@ impl Cluster {
 
     /// Computes where a read ends. A consumer has no end, so a caller that wants an end checks the result itself.
     #[doc(hidden)]
-    pub fn resolve_read_end(&self, until: &Until, warnings: &mut Vec<String>) -> Result<End, Error> {
+    pub fn resolve_read_end(&self, until: &Until) -> Result<End, Error> {
         let mut end = End::NEVER;
         match until.log_end {
             LogEnd::Follow => {}
             LogEnd::OfLeader => end.limit_to_committed(self.last_offset()?.unwrap_or(0)),
-            LogEnd::OfNamedNode => end.limit_to_committed(self.fetch_log_end(warnings)?),
         }
         until.offset.into_iter().for_each(|offset| end.limit_to_offset(offset));
         if let Some(time) = until.time {
             // The read fails before its first event if the clock has gone back already.
-            self.check_clocks(time)?;
+            self.check_clocks_at(time, u64::MAX)?;
             end.limit_to_time(time);
         }
         Ok(end)

@@ -5,11 +5,13 @@
 //!
 //! The `plan_…` functions only read. The reset then sends one request for each partition, so a failed one can have moved some partitions.
 
+use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use tercet_core::base::ids::Offset;
 use tercet_core::base::shell::reset_command;
-use tercet_core::entry::{PARTITIONS, Passing, Span, Stored, consumer_of};
+use tercet_core::base::text::shown;
+use tercet_core::entry::{PARTITIONS, Passing, Span, Stored, TopicFilter, consumer_of};
 use tercet_core::protocol::archive::StoredAnswer;
 use tercet_core::protocol::client::Opening;
 
@@ -23,6 +25,8 @@ use crate::producer_name::check_consumer_name;
 use crate::requests::single::Requester;
 use crate::subscriber::StartAt;
 use crate::subscriber::filter::Filter;
+
+const SKIPPED_TOPICS_MAX: usize = 10;
 
 /// Where a consumer continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -90,11 +94,11 @@ impl Cluster {
         self.change_consumer(name, &Reset { to: ResetTo::Next, ..Reset::default() })
     }
 
-    /// Like [`reset_consumer`](Self::reset_consumer), with all options.
+    /// Like [`reset_consumer`](Self::reset_consumer), with all options of `tercet consumer reset`. It logs a warning for each topic whose
+    /// events the consumer then skips.
     ///
     /// # Errors
     /// As for `reset_consumer`.
-    #[doc(hidden)]
     pub fn change_consumer(&self, name: &str, reset: &Reset<'_>) -> Result<u64, Error> {
         let mut warnings = Vec::new();
         let position = self.change_consumer_with(name, reset, &mut warnings)?;
@@ -140,6 +144,13 @@ impl Cluster {
         let reader =
             new_filter.as_ref().map_or(Reader::Consumer(&first), |filter| Reader::Filter(filter.text()));
         let passing = self.plan_moves(&mut requester, name, reader, reset, &mut moves, warnings)?;
+        if reset.to == ResetTo::Start(ReadFrom::At(StartAt::Earliest))
+            && !reset.is_forced
+            && let Some(stored) = &stored
+        {
+            let text = new_filter.as_ref().map_or(&*stored.filter, Filter::text);
+            self.check_rows_are_stored(consumer, &Filter::parse(&Vec::from_iter(text.split(' ')))?, table)?;
+        }
         let goes_back = moves.iter().any(|it| it.to.is_some_and(|to| to < it.from));
         let may_rewind = goes_back && !table.is_empty();
         if may_rewind && !reset.is_forced && self.has_rows(table)? {
@@ -152,7 +163,10 @@ impl Cluster {
 
         if let Some(stored) = stored.as_ref().filter(|_| rebinds) {
             let filter = new_filter.as_ref().map_or(&*stored.filter, Filter::text);
+            let position = moves.iter().map(|it| it.to.unwrap_or(it.from)).max().unwrap_or(0);
+            let skipped = self.describe_skipped(&stored.filter, filter, position)?;
             requester.open_consumer(name, Opening::Rebind { filter, table })?;
+            warnings.extend(skipped.into_iter().map(|events| format!("consumer '{name}' {events}")));
         }
         let mut lowest = u64::MAX;
         for Move { name, from, to } in moves {
@@ -169,6 +183,38 @@ impl Cluster {
             lowest = lowest.min(to.unwrap_or(from));
         }
         Ok(lowest)
+    }
+
+    /// What a consumer at this position misses with the new filter, a line for each of the first topics.
+    fn describe_skipped(
+        &self,
+        old_filter: &str,
+        new_filter: &str,
+        position: u64,
+    ) -> Result<Vec<String>, Error> {
+        let filters = TopicFilter::parse_list(old_filter).zip(TopicFilter::parse_list(new_filter));
+        let Some((old, new)) = filters.filter(|(old, new)| old != new) else { return Ok(Vec::new()) };
+        let describe = |(name, first_offset): (String, u64)| match (old.selects(&name), new.selects(&name)) {
+            (false, true) if first_offset < position => Some(format!(
+                "skips the events of '{}' from offset {first_offset} to {}",
+                shown(name),
+                position - 1
+            )),
+            (true, false) => Some(format!("gets no further events of '{}'", shown(name))),
+            _ => None,
+        };
+        let mut first_offsets =
+            BTreeMap::from_iter(self.topics("*")?.into_iter().map(|it| (it.name, it.first_offset)));
+        let passed = Span::new(Offset(1), Offset(position.max(1)));
+        for (name, row) in self.list_deleted(new_filter, passed).unwrap_or_default() {
+            first_offsets.insert(name.into(), row.first_offset.0);
+        }
+        let mut lines = Vec::from_iter(first_offsets.into_iter().filter_map(describe));
+        if lines.len() > SKIPPED_TOPICS_MAX {
+            let count = lines.drain(SKIPPED_TOPICS_MAX - 1..).count();
+            lines.push(format!("skips events of {count} more topics"));
+        }
+        Ok(lines)
     }
 
     /// Sets the target of each move. Returns the missing events that the consumer passes from there on.

@@ -64,13 +64,31 @@ impl Subscriber {
             && let Some(event) = self.feed.event()
         {
             self.end.note_event(event.offset, event.written_unix_ns);
-            self.end.check_clocks(&self.cluster)?;
+            if !self.defers_questions {
+                self.end.check_clocks(&self.cluster)?;
+            }
         }
         Ok(has_event && !self.is_at_end())
     }
 
+    /// For event loops: with true, `next` never waits for the leader. The caller must then call
+    /// [`resolve_end_time`](Self::resolve_end_time) on another thread, whenever the subscriber has a question.
+    #[doc(hidden)]
+    pub const fn defer_questions(&mut self, is_deferred: bool) {
+        self.defers_questions = is_deferred;
+    }
+
+    #[doc(hidden)]
+    pub fn has_question(&self) -> bool {
+        self.until_end_time().is_zero() || self.end.needs_check()
+    }
+
     /// Asks the leader for the offset of the end, if its time has come.
-    pub(super) fn resolve_end_time(&mut self) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn resolve_end_time(&mut self) -> Result<(), Error> {
+        if self.defers_questions {
+            return Ok(());
+        }
         if self.until_end_time().is_zero() {
             match self.end.ask_leader(&self.cluster.clone().with_timeout(LEADER_TIMEOUT)) {
                 Err(error) if error.is_temporary() => self.end.ask_after(LEADER_TIMEOUT),

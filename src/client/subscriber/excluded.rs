@@ -1,7 +1,7 @@
 //! Leaves out the events that a consumer must not get: its own outputs, and the retries that are not for it.
 //!
-//! Otherwise a consumer whose filter matches its outputs would process them for ever. A program may expect some of these events, so
-//! the reader warns of those.
+//! Otherwise a consumer whose filter matches its outputs would process them for ever. The events of an earlier
+//! producer with the consumer's name get a warning.
 
 use tercet_core::base::ids::{LogIndex, Offset, ProducerId};
 use tercet_core::entry::{EventView, Replay, Retry, consumer_of, next_checked, partition_of};
@@ -47,15 +47,8 @@ pub(super) struct Excluded {
     pub id: ProducerId,
     /// One for each partition.
     pub replays: Vec<Replay>,
-    pub warned: OutputWarnings,
-}
-
-/// The warnings about events with the consumer's name that a reader has given.
-#[derive(Default)]
-pub(super) struct OutputWarnings {
-    /// The filter names each of these topics, so there are few.
-    topics: Vec<String>,
-    has_older_producer: bool,
+    /// The reader has warned of an earlier producer with this name.
+    pub has_warned: bool,
 }
 
 /// Whether the first event of `bytes` is a retry that this reader must not get. A subscriber is no `consumer`, and gets none.
@@ -86,37 +79,21 @@ impl Excluded {
             self.warn_of_older_producer(event.topic, origin, filter);
             return is_own_kind && (is_partition || origin.looks_like_output(&event, rest));
         }
-        if is_own_kind {
-            self.warn_of_named_topic(event.topic, filter);
-        }
         is_own_kind
     }
 
     /// The reader can only guess whether such an event is an output. A publisher can copy the attributes of outputs, and the archive can
     /// lack the output that has them. So it warns whether it skips the event or not.
     fn warn_of_older_producer(&mut self, topic: &str, origin: Origin<'_>, filter: &Filter) {
-        if self.warned.has_older_producer || !filter.matches(topic) {
+        if self.has_warned || !filter.matches(topic) {
             return;
         }
-        self.warned.has_older_producer = true;
+        self.has_warned = true;
         warn(format_args!(
             "warning: an earlier consumer or publisher with the name '{}' has written events that this consumer reads, from offset {} \
              on. The consumer skips those that look like its own outputs, and gets the others. To get all of them, use another name; \
              to get none, leave their topics out of the filter",
             self.name, origin.offset
-        ));
-    }
-
-    /// The program may wait for its own output, for example as a retry. A prefix often covers outputs without that intent.
-    fn warn_of_named_topic(&mut self, topic: &str, filter: &Filter) {
-        if !filter.names(topic) || self.warned.topics.iter().any(|known| known == topic) {
-            return;
-        }
-        self.warned.topics.push(topic.to_owned());
-        warn(format_args!(
-            "warning: consumer '{}' reads the topic '{topic}', but skips the events that it has sent there itself; to get them, read \
-             them with another consumer, or send them with `send_later`",
-            self.name
         ));
     }
 }

@@ -104,6 +104,8 @@ pub struct Subscriber {
     end: End,
     /// It has no connection, and opens none.
     is_paused: bool,
+    /// See [`Self::defer_questions`].
+    defers_questions: bool,
     /// Records which outputs of this process's standby consumers were returned (`consumer/standby.rs`).
     outputs: OutputWatch,
     leaderless: Leaderless,
@@ -135,6 +137,7 @@ impl Subscriber {
             feed: Feed::new(filter, from),
             end: End::NEVER,
             is_paused: false,
+            defers_questions: false,
             outputs: OutputWatch::default(),
             leaderless: Leaderless::default(),
         })
@@ -211,7 +214,18 @@ impl Subscriber {
             }
             match (subscriber.turn(TURN_MAX), start) {
                 (Err(Error::WrongCluster { server, .. }), StartAt::Position(position)) => {
-                    return Err(Error::WrongPosition { server, position });
+                    let offset = position.offset;
+                    let is_restored =
+                        cluster.find_common_end(position.cluster_id)?.is_some_and(|end| offset <= end);
+                    return match is_restored {
+                        true => Self::open(
+                            cluster,
+                            StartAt::Offset(offset),
+                            subscriber.feed.filter.clone(),
+                            passing,
+                        ),
+                        false => Err(Error::WrongPosition { server, position }),
+                    };
                 }
                 // The missing events come after the start, and may be beyond the caller's end. Otherwise `next` finds them again.
                 (
@@ -358,8 +372,8 @@ impl Subscriber {
         id: ProducerId,
         replays: Vec<Replay>,
     ) {
-        let warned = self.feed.excluded.take().map(|old| old.warned).unwrap_or_default();
-        self.feed.excluded = Some(Excluded { name: name.to_owned(), is_shared, id, replays, warned });
+        let has_warned = self.feed.excluded.take().is_some_and(|old| old.has_warned);
+        self.feed.excluded = Some(Excluded { name: name.to_owned(), is_shared, id, replays, has_warned });
     }
 
     /// It also gets the retries of all consumers. Call this before the first event.

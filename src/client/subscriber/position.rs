@@ -23,7 +23,8 @@ use tercet_core::base::ids::ClusterId;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Position {
-    /// The cluster. Each new cluster has its own id, also one that was restored from a backup.
+    /// The cluster. Each new cluster has its own id, also one that was restored from a backup. That one accepts a position of its origin up to
+    /// the end of the backup.
     pub cluster_id: ClusterId,
     /// The offset, from 1.
     pub offset: u64,

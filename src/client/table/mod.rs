@@ -23,7 +23,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::lock::Lock;
-pub use self::pool::REPLACED;
 use self::pool::TablePool;
 use self::read::RowReader;
 pub(super) use self::state::{Opening, PlaceInAttempt, State, StateOfEvent};
@@ -43,7 +42,8 @@ use super::cluster::Cluster;
 use super::due_time::{DueTime, Timing, check_timer_name, later_table};
 use super::error::{Error, ROW_VALUE};
 use super::publisher::{Event, Publisher, SharedPublisher};
-use crate::error::warn::warn;
+use crate::admin::archive::Reader;
+use crate::subscriber::filter::Filter;
 
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -158,24 +158,55 @@ impl Cluster {
     }
 
     /// The name of a table that a reader wants. This is only for a hint, so it doesn't wait for tables that are loading.
-    fn find_table(&self, is_read: impl Fn(&str) -> bool) -> Option<String> {
-        let tables = self.clone().with_timeout(self.timeout.min(HINT_TIMEOUT)).tables().unwrap_or_default();
-        tables.into_iter().map(|table| table.name).find(|name| is_read(name))
-    }
-
     #[doc(hidden)]
     pub fn find_read_table(&self, filters: &[&str]) -> Option<String> {
-        let filter = super::subscriber::filter::Filter::parse(filters).ok()?;
-        self.find_table(|name| filter.matches(name))
+        let filter = Filter::parse(filters).ok()?;
+        let tables = self.clone().with_timeout(self.timeout.min(HINT_TIMEOUT)).tables().unwrap_or_default();
+        tables.into_iter().map(|table| table.name).find(|name| filter.matches(name))
     }
 
-    /// A new consumer begins after deleted events, so it may never see some rows of the tables that it reads.
-    pub(super) fn warn_of_deleted_rows(&self, consumer: &str, is_read: impl Fn(&str) -> bool) {
-        if let Some(name) = self.find_table(is_read) {
-            warn(format_args!(
-                "warning: the new consumer '{consumer}' reads the table '{name}', but gets no rows whose events retention has \
-                 deleted; to get all rows, `watch` the table"
-            ));
+    /// A consumer that begins at the first stored event must get each row of the tables that it reads. A consumer of all topics asks for
+    /// the log, and not for a table. `state` is its own table.
+    pub(super) fn check_rows_are_stored(
+        &self,
+        consumer: &str,
+        filter: &Filter,
+        state: &str,
+    ) -> Result<(), Error> {
+        if filter.matches_all() {
+            return Ok(());
+        }
+        for TableStatus { name, .. } in
+            self.tables()?.into_iter().filter(|it| it.name != state && filter.matches(&it.name))
+        {
+            let intact = self.fetch_intact_start(Reader::Filter(&name), 1)?;
+            if intact > 1
+                && let Some(row) = self.find_row(&name, |row| row.offset < intact)?
+            {
+                return Err(Error::NeedsChoice {
+                    text: format!(
+                        "the consumer '{consumer}' would lack rows of the table '{name}', such as '{}', because retention has deleted \
+                         their events; to get all rows, `watch` the table. To get only later changes, start at offset {intact}",
+                        shown(&row.key)
+                    ),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn find_row(&self, name: &str, is_wanted: impl Fn(&Row) -> bool) -> Result<Option<Row>, Error> {
+        let table = self.table(name)?;
+        let mut after = Vec::new();
+        loop {
+            let RowPage { mut rows, has_more, .. } = table.read_page(&[], &after)?;
+            if let Some(place) = rows.iter().position(&is_wanted) {
+                return Ok(Some(rows.swap_remove(place)));
+            }
+            match rows.pop().filter(|_| has_more) {
+                Some(last) => after = last.key,
+                None => return Ok(None),
+            }
         }
     }
 
@@ -191,21 +222,11 @@ impl Cluster {
 
     /// Checks that this table can become a consumer's state. Each expiry would end the consumer's program.
     pub(super) fn check_new_state(&self, name: &str) -> Result<(), Error> {
-        let table = self.table(name)?;
-        let mut after = Vec::new();
-        loop {
-            let RowPage { mut rows, has_more, .. } = table.read_page(&[], &after)?;
-            if let Some(row) = rows.iter().find(|row| row.expiry.is_some()) {
-                return Err(Error::BadName(format!(
-                    "the table '{name}' can't be a state, because its row '{}' expires; put such rows without an expiry, or use another table",
-                    row.key[..row.key.len().min(60)].escape_ascii()
-                )));
-            }
-            match rows.pop().filter(|_| has_more) {
-                Some(last) => after = last.key,
-                None => return Ok(()),
-            }
-        }
+        let Some(row) = self.find_row(name, |row| row.expiry.is_some())? else { return Ok(()) };
+        Err(Error::BadName(format!(
+            "the table '{name}' can't be a state, because its row '{}' expires; put such rows without an expiry, or use another table",
+            shown(&row.key)
+        )))
     }
 }
 
@@ -214,11 +235,17 @@ impl Table {
         Self { pool, name, page_bytes: u32::MAX, is_forced: false, trace: None }
     }
 
-    /// Its writes are corrections, which may change the state of a consumer. The leader first ends that consumer's epoch.
-    #[doc(hidden)]
+    /// Its writes are corrections, which may change the state of a consumer. That consumer's program gets an error, and
+    /// must open it again.
     #[must_use]
-    pub fn forced(self, is_forced: bool) -> Self {
-        Self { is_forced, ..self }
+    pub fn forced(mut self, is_forced: bool) -> Self {
+        self.set_forced(is_forced);
+        self
+    }
+
+    #[doc(hidden)]
+    pub const fn set_forced(&mut self, is_forced: bool) {
+        self.is_forced = is_forced;
     }
 
     fn send_change<T>(&self, change: RowChange<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
@@ -356,9 +383,6 @@ impl Table {
         let change = RowChange::new(&self.name, key, value);
         let time = self.cluster().system.unix_ns();
         let stored = self.pool.write(std::slice::from_ref(&self.name), |publisher| {
-            if if_offset.is_some() {
-                self.pool.check_same_cluster()?;
-            }
             self.send_change(change, |event| {
                 publisher.publish_alone(event.with_timestamp_unix_ns(time), timing, if_offset)
             })

@@ -19,9 +19,6 @@ use crate::system::process::{Process, lock_unless_forked};
 const IDLE_MAX: usize = 64;
 /// The lower limit while no call runs. Nothing would close idle clients later, and a node accepts only a limited number of connections.
 const RESTING_MAX: usize = 4;
-#[doc(hidden)]
-pub const REPLACED: &str = "the cluster was restored or replaced while this program ran, so the offsets of rows that it has read can \
-                        belong to other rows; restart the program";
 
 pub(super) struct TablePool {
     pub cluster: Cluster,
@@ -139,15 +136,6 @@ impl TablePool {
         let producer = self.cluster.random_producer_name();
         let publisher = self.cluster.open_for_tables(&producer)?;
         Ok(NamedPublisher { producer, publisher })
-    }
-
-    /// Call this before a write with conditions. The program may have read its rows from another cluster than the one that it writes to.
-    pub fn check_same_cluster(&self) -> Result<(), Error> {
-        if self.cluster.is_replaced() {
-            Err(Error::BadName(format!("cannot check the conditions: {REPLACED}")))
-        } else {
-            Ok(())
-        }
     }
 
     /// Fences the writes of this table that had no result. Otherwise one could arrive late, and undo a newer write.

@@ -67,7 +67,7 @@ impl Pages {
         let passed = Duration::from_nanos(log_time_ns - self.log_time_ns);
         for row in &mut self.rows {
             if let Some(DueTime::After(left)) = &mut row.expiry {
-                *left = left.saturating_sub(passed);
+                *left = left.saturating_sub(passed).max(crate::due_time::LEFT_MIN);
             }
         }
         self.log_time_ns = log_time_ns;

@@ -205,6 +205,11 @@ impl StateOfEvent {
         rows.get(&self.state, self.partition, key).inspect_err(|error| rows.failure = Some(error.clone()))
     }
 
+    pub fn is_cached(&self, key: &[u8]) -> bool {
+        let rows = self.state.lock();
+        rows.pending.contains_key(key) || rows.partitions[self.partition].rows.contains_key(key)
+    }
+
     pub fn put(&self, row: RowChange<'_>) -> Result<(), Error> {
         let mut rows = self.lock_for(row.key)?;
         // The last event finds its own puts in its outputs.

@@ -21,7 +21,7 @@ use super::pool::TablePool;
 use super::write::Write;
 use super::{check_key, check_table_name, version_of};
 use crate::cluster::Cluster;
-use crate::due_time::{Due, DueTime, Timing};
+use crate::due_time::{Due, DueTime, Timing, refuse_direct_write};
 use crate::error::{Error, TRANSACTION};
 use crate::publisher::{Committed, Event};
 
@@ -182,7 +182,7 @@ impl Transaction {
     fn add(&mut self, event: Event<'_>, timing: Timing<'_>) {
         let timing = match timing {
             Timing::Now => OwnedTiming::Now,
-            Timing::Expiring(time) => OwnedTiming::Expiring(time),
+            Timing::Expiring(time) | Timing::ExpiringUnchecked(time) => OwnedTiming::Expiring(time),
             Timing::Later(due) => OwnedTiming::Later(due.clone()),
         };
         let attributes = event.attributes.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec()));
@@ -328,7 +328,9 @@ fn check_events(
         // A publisher names a timer by two numbers.
         let longest_name = || format!("{0}-{0}", u64::MAX - place);
         timing.apply(*event, "", now_unix_ns, longest_name, |event| {
-            if let Some(row) = RowChange::find(event.topic, event.attributes.iter().copied(), event.body) {
+            let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
+            refuse_direct_write(event.topic, row.as_ref())?;
+            if let Some(row) = row {
                 check_table_name(row.table)?;
                 check_key(row.key)?;
                 // The second write doesn't build on the first. So a transfer from an account to itself would create money.
@@ -399,9 +401,6 @@ impl Transactions {
             // An earlier transaction without a result may have no table in common with this one, but must not follow it.
             self.0.settle_all()?;
             self.0.write(&tables, |publisher| {
-                if !transaction.conditions.is_empty() {
-                    self.0.check_same_cluster()?;
-                }
                 publisher.publish_together(events, &transaction.conditions, sum)
             })?
         })

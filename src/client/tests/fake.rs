@@ -370,7 +370,7 @@ fn assign(state: &State, stream: &mut TcpStream, request_id: u64) {
         partitions: 1,
         last_offset: Offset(state.offsets.last().map_or(0, |(_, next)| next - 1)),
         resets: 0,
-        filters_differ: false,
+        reserved: false,
         other: "".into(),
         other_started_unix_ns: 0,
     };

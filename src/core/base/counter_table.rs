@@ -166,6 +166,7 @@ macro_rules! counter_table {
                 retention_age_ns: u64 = "retention_age_ns",
                 retention_slack_age_ns: u64 = "retention_slack_age_ns",
                 archive_rules: u64 = "archive_rules",
+                erasures: u64 = "erasures",
                 archive_first_offset: u64 = "archive_first_offset",
                 archive_files = "archive_files",
                 archive_bytes: u64 = "archive_bytes",

@@ -45,7 +45,7 @@ pub const CLUSTER_VERSION_MIN: u32 = 10;
 pub const CLUSTER_VERSION_MAX: u32 = 11;
 /// The oldest release that this one connects to.
 pub const PREVIOUS_RELEASE: &str = "0.6";
-/// The highest limit for the remembered ids of one topic.
+/// The highest limit for the remembered ids of one topic, before cluster version 11.
 pub const IDS_MAX: u32 = 1_000_000;
 /// The highest limit for all remembered ids. A checkpoint must hold them, with their topics.
 pub const IDS_TOTAL_MAX: u32 = 10_000_000;

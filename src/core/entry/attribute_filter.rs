@@ -2,7 +2,7 @@
 
 use super::attributes::{AttributesView, attributes_bytes};
 use super::partition::KEY_ATTRIBUTE;
-use super::trace::{TRACEPARENT_ATTRIBUTE, find_trace_id};
+use super::trace::{TRACEPARENT_ATTRIBUTE, find_in_any_case, find_trace_id};
 use crate::base::limits::ATTRIBUTES_BYTES_MAX;
 use crate::base::text::shown;
 
@@ -32,8 +32,12 @@ pub fn check_wanted(name: &str, value: &[u8]) -> Result<(), String> {
     Err(format!("bad {what}: it has {} bytes; use 1 to {limit}", value.len()))
 }
 
+fn is_traceparent(name: &str) -> bool {
+    name.eq_ignore_ascii_case(TRACEPARENT_ATTRIBUTE)
+}
+
 fn find_compared<'a>(name: &str, value: &'a [u8]) -> &'a [u8] {
-    if name == TRACEPARENT_ATTRIBUTE { find_trace_id(value) } else { value }
+    if is_traceparent(name) { find_trace_id(value) } else { value }
 }
 
 impl AttributeFilter {
@@ -60,7 +64,7 @@ impl AttributeFilter {
     fn has_value(&self, wanted: &[u8]) -> bool {
         let wanted = find_compared(&self.name, wanted);
         // Some tools show trace ids in upper case.
-        let ignores_case = &*self.name == TRACEPARENT_ATTRIBUTE;
+        let ignores_case = is_traceparent(&self.name);
         self.values()
             .any(|value| if ignores_case { value.eq_ignore_ascii_case(wanted) } else { value == wanted })
     }
@@ -75,7 +79,10 @@ impl AttributeFilter {
 
     #[inline]
     pub fn selects(&self, attributes: AttributesView<'_>) -> bool {
-        attributes.get(&self.name).is_some_and(|value| self.has_value(value)) != self.is_excluding
+        let name = &self.name;
+        let value =
+            if is_traceparent(name) { find_in_any_case(attributes, name) } else { attributes.get(name) };
+        value.is_some_and(|value| self.has_value(value)) != self.is_excluding
     }
 }
 

@@ -22,7 +22,7 @@ use super::header::{
     ENTRY_VERSION_STANDBYS,
 };
 use super::id_rules::IdRules;
-use super::log_history::{JUMPS_SINCE, LogHistory};
+use super::log_history::{JUMPS_SINCE, LogHistory, ORIGINS_SINCE};
 use super::names::{decode_name, validate_name};
 use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter};
@@ -49,6 +49,8 @@ pub const ARCHIVE_SINCE: u32 = 8;
 pub const HISTORY_SINCE: u32 = 9;
 /// The first cluster version in which ids and named publishers have checksums, and ids last for a time.
 pub const SUMS_SINCE: u32 = 10;
+/// The first cluster version in which no count shortens the time of an id.
+pub const ID_TIMES_SINCE: u32 = 11;
 
 layout! {
     pub(super) struct ConfigurationHeader {
@@ -101,8 +103,8 @@ pub struct Configuration {
     pub producers_max: u32,
     /// Most producers that the cluster remembers, active or expired. Zero: it forgets a producer that expires.
     pub producers_names_max: u32,
-    /// A topic without a rule keeps at most this many ids of events. Before cluster version 10, all topics share them. Zero:
-    /// `producers_names_max`.
+    /// In cluster version 10, a topic without a rule keeps at most this many ids of events. Before it, all topics share them. Later
+    /// versions ignore this. Zero: `producers_names_max`.
     pub ids_max: u32,
     /// The default before cluster version 10.
     pub id_rules: IdRules,
@@ -209,11 +211,14 @@ impl Configuration {
         }
         let is_empty = *self.history == LogHistory::default() && self.restore_rule.is_none();
         let fits_version = if self.cluster_version < JUMPS_SINCE { is_empty } else { self.history.id != 0 };
-        if !fits_version {
+        if !fits_version || (self.cluster_version < ORIGINS_SINCE && !self.history.origins.is_empty()) {
             return Err(EntryError::Malformed("the history does not fit the cluster version"));
         }
         if self.cluster_version < SUMS_SINCE && self.id_rules != IdRules::default() {
             return Err(EntryError::Malformed("this cluster version has no rules for ids"));
+        }
+        if self.cluster_version < ID_TIMES_SINCE && self.id_rules.rules.iter().any(|it| it.age_ns.is_none()) {
+            return Err(EntryError::Malformed("a rule for ids has no time"));
         }
         self.id_rules.check()?;
         self.history.check()?;
@@ -323,7 +328,7 @@ impl Configuration {
         if self.entry_version() >= ENTRY_VERSION_OF_CLUSTER {
             out.put_u16(self.archive.inherited);
             out.put_u64(self.archive.older_before.0);
-            self.history.encode(out);
+            self.history.encode(self.cluster_version, out);
             out.put_u8(self.restore_rule.is_some().into());
             out.extend(self.restore_rule.iter().flat_map(RestoreRule::encode));
             self.id_rules.encode(out);
@@ -355,7 +360,8 @@ impl Configuration {
         let has_history = version >= ENTRY_VERSION_OF_CLUSTER;
         let inherited = if has_history { reader.u16()? } else { 0 };
         let older_before = Offset(if has_history { reader.u64()? } else { 0 });
-        let history = has_history.then(|| LogHistory::parse(&mut reader)).transpose()?;
+        let history =
+            has_history.then(|| LogHistory::parse(&mut reader, header.cluster_version)).transpose()?;
         let restore_rule = match has_history.then(|| reader.u8()).transpose()? {
             None | Some(0) => None,
             Some(1) => Some(RestoreRule::parse(&mut reader)?),

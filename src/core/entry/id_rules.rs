@@ -15,7 +15,7 @@ const DEFAULT_RESERVE: u32 = 1_000_000;
 
 layout! {
     pub(super) struct IdRulesHeader {
-        /// How long an id lasts in a topic without a rule, unless the topic gets `ids_max` newer ids.
+        /// How long an id lasts in a topic without a rule.
         age_ns: u64, from 1, to COUNTER_MAX;
         /// The limit for the ids of all topics, including the reserves of the rules.
         total: u32, from 1, to IDS_TOTAL_MAX;
@@ -25,8 +25,8 @@ layout! {
 
 layout! {
     pub(super) struct IdRuleHeader {
-        /// How long the ids of its topics last.
-        age_ns: u64, from 1, to COUNTER_MAX;
+        /// How long the ids of its topics last. 0, from cluster version 11 on: until `reserve` newer ids have followed.
+        age_ns: u64, to COUNTER_MAX;
         /// The limit for the ids of all its topics.
         reserve: u32, from 1;
         pattern_bytes: u8, from 1;
@@ -38,7 +38,8 @@ layout! {
 pub struct IdRule {
     /// A topic, or a prefix that ends in `*`.
     pub pattern: String,
-    pub age_ns: u64,
+    /// `None`: the topic keeps its newest `reserve` ids, and none is refused. Only the upgrade to cluster version 11 adds such a rule.
+    pub age_ns: Option<u64>,
     /// At this many ids, the leader refuses further ones for these topics.
     pub reserve: u32,
 }
@@ -91,18 +92,36 @@ impl IdRules {
     /// # Errors
     /// A line for the user. The rules are then not valid.
     pub fn set_rule(&mut self, pattern: &str, age_ns: u64, reserve: u32) -> Result<(), String> {
-        let place =
-            self.rules.binary_search_by(|rule| rule.pattern.as_str().cmp(pattern)).unwrap_or_else(|place| {
-                self.rules.insert(
-                    place,
-                    IdRule { pattern: pattern.to_owned(), age_ns: 0, reserve: DEFAULT_RESERVE },
-                );
+        let age_ns = (age_ns > 0).then_some(age_ns);
+        let place = match self.search(pattern) {
+            Ok(place) => place,
+            Err(_) if age_ns.is_none() && is_id_pattern(pattern) => {
+                return Err(format!("'{pattern}' has no rule yet; give it a time"));
+            }
+            Err(place) => {
+                let rule = IdRule { pattern: pattern.to_owned(), age_ns, reserve: DEFAULT_RESERVE };
+                self.rules.insert(place, rule);
                 place
-            });
+            }
+        };
         let rule = &mut self.rules[place];
-        rule.age_ns = if age_ns == 0 { rule.age_ns } else { age_ns };
+        rule.age_ns = age_ns.or(rule.age_ns);
         rule.reserve = if reserve == 0 { rule.reserve } else { reserve };
         self.explain_problem()
+    }
+
+    /// Lets a topic without a rule keep its newest `count` ids, if there is space for such a rule.
+    pub fn limit_by_count(&mut self, topic: &str, count: u32) {
+        let Err(place) = self.search(topic) else { return };
+        self.rules.insert(place, IdRule { pattern: topic.to_owned(), age_ns: None, reserve: count });
+        // A name that ends in `*` would select other topics too.
+        if topic.ends_with('*') || self.explain_problem().is_err() {
+            self.rules.remove(place);
+        }
+    }
+
+    fn search(&self, pattern: &str) -> Result<usize, usize> {
+        self.rules.binary_search_by(|rule| rule.pattern.as_str().cmp(pattern))
     }
 
     fn explain_problem(&self) -> Result<(), String> {
@@ -110,9 +129,7 @@ impl IdRules {
         let reserved = self.reserved();
         Err(if let Some(rule) = rules.iter().find(|rule| !is_id_pattern(&rule.pattern)) {
             format!("bad pattern '{}': use a topic, or a prefix that ends in `*`", shown(&rule.pattern))
-        } else if let Some(rule) = rules.iter().find(|rule| rule.age_ns == 0) {
-            format!("'{}' has no rule yet; give it a time", rule.pattern)
-        } else if age_ns > COUNTER_MAX || rules.iter().any(|rule| rule.age_ns > COUNTER_MAX) {
+        } else if age_ns > COUNTER_MAX || rules.iter().any(|rule| rule.age_ns > Some(COUNTER_MAX)) {
             "the time is too long".to_owned()
         } else if rules.len() > ID_RULES_MAX {
             format!("a cluster can have {ID_RULES_MAX} rules for ids; use a pattern for several topics")
@@ -149,6 +166,7 @@ impl IdRules {
         let rule_count = self.rules.len() as u8;
         out.put(&IdRulesHeader { age_ns: self.age_ns, total: self.total, rule_count }.encode());
         for &IdRule { ref pattern, age_ns, reserve } in &self.rules {
+            let age_ns = age_ns.unwrap_or(0);
             out.put(&IdRuleHeader { age_ns, reserve, pattern_bytes: pattern.len() as u8 }.encode());
             out.put(pattern.as_bytes());
         }
@@ -162,7 +180,7 @@ impl IdRules {
             let IdRuleHeader { age_ns, reserve, pattern_bytes } = IdRuleHeader::parse(reader)?;
             let pattern = str::from_utf8(reader.take(pattern_bytes.into())?);
             let pattern = pattern.map_err(|_| EntryError::Topic("is not UTF-8"))?.to_owned();
-            rules.push(IdRule { pattern, age_ns, reserve });
+            rules.push(IdRule { pattern, age_ns: (age_ns > 0).then_some(age_ns), reserve });
         }
         Ok(Self { age_ns, total, rules })
     }

@@ -1,4 +1,4 @@
-//! The history of a log: its id, and the places where its offsets jump.
+//! The history of a log: its id, the places where its offsets jump, and the clusters from which it was restored.
 //!
 //! A restored cluster, or one that has accepted a loss, lacks events that readers may have seen. If it used their offsets again, a stored
 //! offset would name another event. So its first leader *jumps*: it continues at the microseconds since 1970, which the lost events have
@@ -16,6 +16,10 @@ use crate::base::layout::layout;
 
 /// The first cluster version whose offsets can jump.
 pub const JUMPS_SINCE: u32 = 10;
+/// The first cluster version that records the clusters from which it was restored.
+pub const ORIGINS_SINCE: u32 = 11;
+/// Beyond this number, the oldest of them is forgotten.
+const ORIGINS_MAX: usize = 16;
 /// Beyond this number, the oldest jump is forgotten.
 pub const JUMPS_MAX: usize = 256;
 /// The highest offset that an operator can choose. JavaScript has exact integers up to twice this number.
@@ -42,6 +46,17 @@ impl Jump {
 }
 
 layout! {
+    /// A cluster from which this one was restored, also through other restores.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    pub struct Origin {
+        /// Its id for clients.
+        pub cluster_id: ClusterId;
+        /// Both clusters have the same events before this offset.
+        pub end: Offset, from 1;
+    }
+}
+
+layout! {
     /// The jumps follow, the oldest one first.
     pub(super) struct LogHistoryHeader {
         /// A restored cluster keeps it. The files of the archive have it too.
@@ -61,6 +76,8 @@ pub struct LogHistory {
     pub rules_before: LogIndex,
     /// Ascending.
     pub jumps: Vec<Jump>,
+    /// The oldest one first.
+    pub origins: Vec<Origin>,
 }
 
 /// The offset that a jump at this time would reach.
@@ -72,7 +89,7 @@ impl LogHistory {
     /// The history of a cluster that reaches version 10. A restore of an older backup derives the same id.
     pub fn begin(cluster_id: ClusterId, rules_before: LogIndex) -> Self {
         let id = fold64((cluster_id.0 >> 64) as u64, cluster_id.0 as u64).max(1);
-        Self { id, rules_before, jumps: Vec::new() }
+        Self { id, rules_before, jumps: Vec::new(), origins: Vec::new() }
     }
 
     /// Adds a jump to the offset of this time, for the entry at `index`. The log continues at `first` so far.
@@ -87,6 +104,23 @@ impl LogHistory {
             self.jumps.remove(0);
         }
         self.jumps.push(jump);
+    }
+
+    /// The log is restored from this cluster, up to the offset `end`.
+    pub fn add_origin(&mut self, origin: Origin) {
+        if self.origins.len() == ORIGINS_MAX {
+            self.origins.remove(0);
+        }
+        self.origins.iter_mut().for_each(|earlier| earlier.end = earlier.end.min(origin.end));
+        self.origins.push(origin);
+    }
+
+    /// The offset before which that cluster has the same events as this one. Zero: it is no origin.
+    pub fn find_end_of(&self, cluster_id: ClusterId) -> Offset {
+        self.origins
+            .iter()
+            .find(|origin| origin.cluster_id == cluster_id)
+            .map_or(Offset::ZERO, |origin| origin.end)
     }
 
     /// The offset after the newest jump. Zero: there was none.
@@ -134,21 +168,28 @@ impl LogHistory {
 
     pub(super) fn check(&self) -> Result<(), EntryError> {
         let is_valid = self.jumps.len() <= JUMPS_MAX
+            && self.origins.len() <= ORIGINS_MAX
             && self.jumps.iter().all(|jump| jump.first < jump.next)
             && self.jumps.is_sorted_by(|one, later| one.index < later.index && one.next <= later.first);
         is_valid.ok_or(EntryError::Malformed("the jumps of the offsets"))
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let Self { id, rules_before, ref jumps } = *self;
+    pub(super) fn encode(&self, cluster_version: u32, out: &mut Vec<u8>) {
+        let Self { id, rules_before, ref jumps, ref origins } = *self;
         out.put(&LogHistoryHeader { id, rules_before, jump_count: jumps.len() as u16 }.encode());
         out.extend(jumps.iter().flat_map(Jump::encode));
+        if cluster_version >= ORIGINS_SINCE {
+            out.put_u8(origins.len() as u8);
+            out.extend(origins.iter().flat_map(Origin::encode));
+        }
     }
 
-    pub(super) fn parse(reader: &mut ByteReader<'_>) -> Result<Self, EntryError> {
+    pub(super) fn parse(reader: &mut ByteReader<'_>, cluster_version: u32) -> Result<Self, EntryError> {
         let LogHistoryHeader { id, rules_before, jump_count } = LogHistoryHeader::parse(reader)?;
         let jumps = (0..jump_count).map(|_| Jump::parse(reader)).collect::<Result<_, _>>()?;
-        Ok(Self { id, rules_before, jumps })
+        let origin_count = if cluster_version >= ORIGINS_SINCE { reader.u8()? } else { 0 };
+        let origins = (0..origin_count).map(|_| Origin::parse(reader)).collect::<Result<_, _>>()?;
+        Ok(Self { id, rules_before, jumps, origins })
     }
 }
 

@@ -64,8 +64,8 @@ pub use attributes::{
 pub use batch::BatchAccumulator;
 pub use binding::Binding;
 pub use configuration::{
-    ARCHIVE_SINCE, Configuration, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
-    RestoreRule, SUMS_SINCE, TABLES_SINCE,
+    ARCHIVE_SINCE, Configuration, HISTORY_SINCE, ID_TIMES_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member,
+    MemberAddresses, RestoreRule, SUMS_SINCE, TABLES_SINCE,
 };
 pub use content::{SumMark, sum_input};
 pub use dead_letter::{
@@ -85,7 +85,8 @@ pub use header::{
 };
 pub use id_rules::{IdRule, IdRules};
 pub use log_history::{
-    CHOSEN_OFFSET_MAX, JUMPS_MAX, JUMPS_SINCE, Jump, LogHistory, explain_loss, offset_at_time,
+    CHOSEN_OFFSET_MAX, JUMPS_MAX, JUMPS_SINCE, Jump, LogHistory, ORIGINS_SINCE, Origin, explain_loss,
+    offset_at_time,
 };
 pub use names::{explain_foreign_wildcard, validate_name, validate_topic};
 pub use open_producer::OpenProducer;
@@ -136,6 +137,7 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     Erasure::LAYOUT,
     History::LAYOUT,
     log_history::LogHistoryHeader::LAYOUT,
+    Origin::LAYOUT,
     Jump::LAYOUT,
     RestoreRule::LAYOUT,
     id_rules::IdRulesHeader::LAYOUT,

@@ -24,9 +24,25 @@ pub fn find_trace_id(value: &[u8]) -> &[u8] {
     if has_form { &value[3..35] } else { value }
 }
 
+/// The first attribute with this name in any case. The names come from headers of HTTP, and libraries spell those in several ways.
+#[inline]
+pub fn find_in_any_case<'a>(attributes: AttributesView<'a>, name: &str) -> Option<&'a [u8]> {
+    attributes
+        .iter_bytes()
+        .find(|(found, _)| found.eq_ignore_ascii_case(name.as_bytes()))
+        .map(|(_, value)| value)
+}
+
 impl Trace {
     #[inline]
     pub fn of(attributes: AttributesView<'_>) -> Option<Self> {
+        let parent = find_in_any_case(attributes, TRACEPARENT_ATTRIBUTE)?.to_vec();
+        Some(Self { parent, state: find_in_any_case(attributes, TRACESTATE_ATTRIBUTE).map(<[u8]>::to_vec) })
+    }
+
+    /// The trace that the outputs of a service inherit. Only names in lower case count.
+    #[inline]
+    pub fn for_service(attributes: AttributesView<'_>) -> Option<Self> {
         let parent = attributes.get(TRACEPARENT_ATTRIBUTE)?.to_vec();
         Some(Self { parent, state: attributes.get(TRACESTATE_ATTRIBUTE).map(<[u8]>::to_vec) })
     }

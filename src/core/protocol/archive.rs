@@ -8,7 +8,7 @@
 //! *index* of the rules is their version: the index of the entry that last changed them.
 
 use super::frame::{wire_choice, wire_struct};
-use crate::base::ids::{LogIndex, NodeId, Offset};
+use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::base::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, NODES_MAX};
 use crate::entry::{Erasure, LOST_SPANS_MAX, Passing, Span, Stored};
 
@@ -126,6 +126,8 @@ pub enum ArchiveQuestion<'a> {
     Permissions { topic: &'a str },
     /// The encoded rules from this byte on. Unlike `State`, they have all erasures.
     Rules { position: u32 },
+    /// Whether this cluster was restored from that one. Only the leader answers.
+    Origin { cluster_id: ClusterId },
 }
 
 wire_choice!(ArchiveQuestion<'a> {
@@ -140,6 +142,7 @@ wire_choice!(ArchiveQuestion<'a> {
     10 => ClockStep { unix_ns },
     11 => Permissions { topic: name(TEXT_BYTES_MAX) },
     13 => Rules { position },
+    14 => Origin { cluster_id },
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -227,6 +230,10 @@ pub enum ArchiveAnswer {
         is_last: bool,
         bytes: Vec<u8>,
     },
+    Origin {
+        /// Both clusters have the same events before this offset. Zero: they have no common event.
+        end: Offset,
+    },
 }
 
 wire_choice!(ArchiveAnswer {
@@ -241,6 +248,7 @@ wire_choice!(ArchiveAnswer {
     11 => Permissions { permissions },
     12 => Lost { skipped },
     13 => Rules { index, is_last, bytes: bytes(BYTES_MAX) },
+    14 => Origin { end },
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

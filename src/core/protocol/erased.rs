@@ -7,7 +7,8 @@ use super::archive::ErasureHash;
 use crate::base::checksum::crc32;
 use crate::base::ids::Offset;
 use crate::entry::{
-    AttributesView, DEAD_LETTER_SUFFIX, KEY_ATTRIBUTE, RETRY_ATTRIBUTE, key_of_timer, target_topic,
+    AttributesView, DEAD_LETTER_SUFFIX, EventView, INPUT_ATTRIBUTE, KEY_ATTRIBUTE, RETRY_ATTRIBUTE,
+    TRACEPARENT_ATTRIBUTE, TRACESTATE_ATTRIBUTE, key_of_timer, target_topic,
 };
 
 /// The events of a topic that an erasure removes.
@@ -34,6 +35,17 @@ impl Erased<'_> {
         };
         hash.finalize().first_chunk().copied().expect("a hash has 32 bytes")
     }
+}
+
+/// Whether readers get this event while it is in the log, even if it is erased. A copy of a table would otherwise keep the row for ever. A
+/// delete that has more data than its key is hidden like any other event.
+pub fn is_shown_delete(event: &EventView<'_>) -> bool {
+    let has_data = |name: &str| {
+        let is_own = name.starts_with("tercet.") && name != INPUT_ATTRIBUTE;
+        !is_own && ![KEY_ATTRIBUTE, TRACEPARENT_ATTRIBUTE, TRACESTATE_ATTRIBUTE].contains(&name)
+    };
+    let is_delete = event.row().is_some_and(|row| row.value.is_none()) && target_topic(event.topic).is_none();
+    is_delete && event.body.is_empty() && !event.attributes.iter().any(|(name, _)| has_data(name))
 }
 
 /// The selectors of all erasures that can match this event.

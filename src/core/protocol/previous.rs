@@ -5,8 +5,9 @@
 //!
 //! All other messages have the same bytes in both protocols. The next release empties this file (see `CONTRIBUTING.md`).
 
-use super::client::{AdvanceOutcome, ClientMessage, RequestErrorCode, ServerMessage};
-use super::frame::{Frame, Protocol, ProtocolError};
+use super::archive::ArchiveQuestion;
+use super::client::{AdvanceOutcome, ClientMessage, PublishError, RequestErrorCode, ServerMessage, Work};
+use super::frame::{Frame, Protocol, ProtocolError, TEXT_BYTES_MAX};
 use crate::base::ids::GroupId;
 use crate::entry::explain_loss;
 
@@ -16,7 +17,12 @@ impl Protocol {
     /// # Panics
     /// Like [`ClientMessage::encode`].
     pub fn encode_request(self, message: &ClientMessage<'_>, group: GroupId, out: &mut Vec<u8>) {
-        message.encode(group, out);
+        match *message {
+            ClientMessage::Work(work) if self == Self::Previous => {
+                ClientMessage::Work(Work { filter: "", ..work }).encode(group, out);
+            }
+            _ => message.encode(group, out),
+        }
     }
 
     /// Decodes a client's message from a frame of this protocol.
@@ -25,19 +31,31 @@ impl Protocol {
     }
 
     /// Why a client must not send this message to a node of this protocol, which would close the connection.
-    pub const fn explain_unknown_request(self, _message: &ClientMessage<'_>) -> Option<String> {
-        None
+    pub fn explain_unknown_request(self, message: &ClientMessage<'_>) -> Option<String> {
+        let is_new =
+            matches!(message, ClientMessage::AskArchive { question: ArchiveQuestion::Origin { .. }, .. });
+        (is_new && self == Self::Previous)
+            .then(|| "the node has release 0.6, which records no restores".to_owned())
     }
 
     /// Appends a node's message as one frame of this protocol.
     pub fn encode_reply(self, message: &ServerMessage<'_>, group: GroupId, out: &mut Vec<u8>) {
+        if self != Self::Previous {
+            return message.encode(group, out);
+        }
         match *message {
             // At this code, a consumer of release 0.6 ends, and shows the text.
-            ServerMessage::Advanced { request_id, outcome: AdvanceOutcome::Lost { position, skipped } }
-                if self == Self::Previous =>
-            {
+            ServerMessage::Advanced { request_id, outcome: AdvanceOutcome::Lost { position, skipped } } => {
                 let text = &explain_loss(position, skipped);
-                ServerMessage::RequestError { request_id, code: RequestErrorCode::NotAllowed, text }
+                let error =
+                    ServerMessage::RequestError { request_id, code: RequestErrorCode::NotAllowed, text };
+                self.encode_reply(&error, group, out);
+            }
+            ServerMessage::RequestError { request_id, code, text } => {
+                ServerMessage::RequestError { request_id, code, text: shorten(text) }.encode(group, out);
+            }
+            ServerMessage::PublishError(error) => {
+                ServerMessage::PublishError(PublishError { text: shorten(error.text), ..error })
                     .encode(group, out);
             }
             _ => message.encode(group, out),
@@ -49,4 +67,9 @@ impl Protocol {
     pub fn decode_reply(self, frame: Frame<'_>) -> Result<ServerMessage<'_>, ProtocolError> {
         ServerMessage::decode(frame)
     }
+}
+
+/// Release 0.6 accepts only short texts in errors.
+fn shorten(text: &str) -> &str {
+    &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
 }

@@ -10,7 +10,7 @@
 use std::time::Instant;
 
 use serde_json::Value;
-use tercet_client::{Due, Error, Event, Publisher, Timing, explain_direct_write};
+use tercet_client::{Due, Error, Event, Publisher, Timing};
 use tercet_core::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use tercet_core::base::text::shown;
 use tercet_core::base::units::counted;
@@ -139,15 +139,13 @@ pub fn publish(
 
     let mut answer = tally.to_json();
     answer["complete"] = true.into();
-    add_warning(&mut answer, join_warnings(tally, &options));
+    add_warning(&mut answer, join_warnings(&tally));
     Ok(answer)
 }
 
 /// All warnings about the sent events, as one text. An upload that fails in the middle needs them too.
-fn join_warnings(tally: Tally, options: &Options) -> Option<String> {
-    let mut warnings = Vec::from_iter(explain_direct_write(&options.topic).or(tally.direct_write));
-    warnings.extend(tally.warnings);
-    let texts = Vec::from_iter(warnings.iter().map(|warning| warning.trim_start_matches("warning: ")));
+fn join_warnings(tally: &Tally) -> Option<String> {
+    let texts = Vec::from_iter(tally.warnings.iter().map(|warning| warning.trim_start_matches("warning: ")));
     (!texts.is_empty()).then(|| texts.join(". Also, "))
 }
 
@@ -248,6 +246,7 @@ fn run_engine(
         are_rows: options.are_rows,
         are_exported: false,
         repeats_timers: false,
+        keeps_ids: false,
         skips_bad_keys: options.skips_bad_keys,
         due: options.due.clone(),
         trace: options.trace.clone(),
@@ -284,7 +283,7 @@ fn run_engine(
     for (name, count) in tally.list_omissions() {
         error = error.with_field(name, count);
     }
-    if let Some(warning) = join_warnings(tally, options) {
+    if let Some(warning) = join_warnings(&tally) {
         error = error.with_field("warning", warning);
     }
     Err(error)

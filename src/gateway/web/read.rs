@@ -28,7 +28,7 @@ use super::LINES;
 use super::error::{STOPS, WebError};
 use super::interrupt::Interrupt;
 use super::parameters::Parameters;
-use super::search::{search_backwards, search_forwards};
+use super::search::{Wanted, search_backwards, search_forwards};
 use super::selection::{Selection, add_warning, add_warnings};
 
 /// The maximum number of answers that follow the log, which means that they wait for new events.
@@ -182,17 +182,19 @@ pub fn read(exchange: &mut Exchange, cluster: &Cluster, streams: &Streams) -> Re
     let from = parameters.take("from");
     let from = from.map(|from| parse_place("from", &from)).transpose()?;
     if let Some(count) = parameters.take_number("first")? {
+        let wanted = Wanted { count: Some(count), is_partial: parameters.take_flag("partial")? };
         parameters.finish()?;
         let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
-        return search_forwards(exchange, cluster, &selection, count, from);
+        return search_forwards(exchange, cluster, &selection, wanted, from);
     }
     let last = parameters.take_number("last")?;
     let before = parameters.take("before");
     if last.is_some() || before.is_some() {
+        let wanted = Wanted { count: last, is_partial: parameters.take_flag("partial")? };
         parameters.finish()?;
         let before = before.map(|before| parse_place("before", &before)).transpose()?;
         let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
-        return search_backwards(exchange, cluster, &selection, last, from, before);
+        return search_backwards(exchange, cluster, &selection, wanted, from, before);
     }
 
     // `accepted` means that the client is an `EventSource`. When it reconnects, the id of its last event replaces `from`.
@@ -209,7 +211,7 @@ pub fn read(exchange: &mut Exchange, cluster: &Cluster, streams: &Streams) -> Re
     // By default, an answer with an end time or offset gets no spaces: after its last event, they would form a line without JSON.
     let keeps_alive = parameters.take_flag_or("keep_alive", follows && time.is_none() && offset.is_none())?;
     let from = last_id.or(from).unwrap_or(ReadFrom::At(StartAt::Earliest));
-    let until = Until { offset, time, log_end: if follows { LogEnd::Follow } else { LogEnd::OfNamedNode } };
+    let until = Until { offset, time, log_end: if follows { LogEnd::Follow } else { LogEnd::OfLeader } };
     let range = Range { from, until, count: parameters.take_number("count")?, follows, keeps_alive };
     parameters.finish()?;
 

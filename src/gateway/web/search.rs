@@ -1,40 +1,80 @@
-//! `GET /v1/events` with `first`, `last` or `before`: the oldest or the newest matching events from an offset on, for the web page.
+//! `GET /v1/events` with `first`, `last` or `before`: the oldest or the newest matching events from an offset on.
 //!
-//! A search stops when the answer is full, or its time is over. The headers say where the next request can continue. A subscriber reads only
-//! forwards, and reading the whole log would take too long. So a backward search reads a short range before the end, then a range of twice
-//! that length before it, and so on. A search changes nothing in the cluster.
+//! A subscriber reads only forwards, and reading the whole log would take too long. So a backward search reads a short range before the end,
+//! then a range of twice that length before it, and so on. If the matches don't fit into memory, the answer reads them again.
+//!
+//! The page needs quick answers, so it asks for a *partial* search. That stops when its memory is full or its time is over. The headers say
+//! where the next request can continue. A search changes nothing in the cluster.
 
 use std::collections::VecDeque;
+use std::io::Write;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use tercet_client::{Cluster, Error, LogEnd, Position, ReadFrom, StartAt, StoredEvent, Until};
+use tercet_client::{Cluster, Error, Position, ReadFrom, StartAt, StoredEvent, Until};
 use tercet_core::entry::Passing;
 use tercet_core::http::Exchange;
 use tercet_ops::forms::place::check_place;
 
 use super::LINES;
 use super::error::WebError;
-use super::selection::{Selection, add_warning, add_warnings};
+use super::selection::{Selection, add_warnings};
 
 const EARLIEST: ReadFrom = ReadFrom::At(StartAt::Earliest);
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: usize = 1_000;
-/// An answer is full at this size. It can exceed the size by one event, because each step keeps its newest match.
+/// A partial search is full at this size, which its last match can exceed. Another one keeps up to twice as much in memory.
 const BYTES_MAX: usize = 8 << 20;
 /// How many events the first step searches.
 const FIRST_STEP: u64 = 256;
-/// The steps after the first must end within this time from the start of the search.
+/// The steps after the first must end within this time from the start of a partial search.
 const SEARCH_TIME: Duration = Duration::from_secs(1);
 /// The first step gets more time than the others, so that a repeated request makes progress.
 const FIRST_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest poll: the subscriber can reach the end of its range without another event.
 const WAIT: Duration = Duration::from_millis(20);
 
+/// How many matches a request wants.
+#[derive(Clone, Copy)]
+pub struct Wanted {
+    pub count: Option<usize>,
+    /// Fewer matches are enough if the search would take long, or need much memory.
+    pub is_partial: bool,
+}
+
+impl Wanted {
+    fn check_count(self, name: &str) -> Result<usize, WebError> {
+        let count = self.count.unwrap_or(COUNT_DEFAULT);
+        let error = || WebError::bad_input(format!("bad {name} '{count}': use 1 to {COUNT_MAX}"));
+        (1..=COUNT_MAX).contains(&count).then_some(count).ok_or_else(error)
+    }
+
+    /// The search ends when its matches have this size.
+    const fn bytes_max(self) -> usize {
+        if self.is_partial { BYTES_MAX } else { usize::MAX }
+    }
+
+    fn is_over(self, deadline: Instant, exchange: &Exchange, next_check: &mut Instant) -> bool {
+        let now = Instant::now();
+        let is_check_due = now >= *next_check;
+        if is_check_due {
+            *next_check = now + SEARCH_TIME;
+        }
+        (self.is_partial && now >= deadline) || (is_check_due && exchange.is_abandoned())
+    }
+}
+
 /// A matching event, as a line of the answer.
 struct Line {
     offset: u64,
-    bytes: Vec<u8>,
+    /// `None`: the line didn't fit into memory.
+    bytes: Option<Vec<u8>>,
+}
+
+impl Line {
+    fn len(&self) -> usize {
+        self.bytes.as_ref().map_or(0, Vec::len)
+    }
 }
 
 /// The space that is left in an answer.
@@ -65,7 +105,15 @@ impl Found {
             // Writing to memory cannot fail.
             let _ = selection.print(&mut line, event);
             self.bytes += line.len();
-            self.lines.push_back(Line { offset: event.offset, bytes: line });
+            self.lines.push_back(Line { offset: event.offset, bytes: Some(line) });
+        }
+    }
+
+    /// Keeps only the offsets if the lines need too much memory.
+    fn limit_memory(&mut self) {
+        if self.bytes > 2 * BYTES_MAX {
+            self.lines.iter_mut().for_each(|line| line.bytes = None);
+            self.bytes = 0;
         }
     }
 }
@@ -155,10 +203,7 @@ impl Bounds {
         selection: &Selection,
         from: Option<ReadFrom>,
     ) -> Result<Self, WebError> {
-        let mut warnings = Vec::new();
-        let until = Until { log_end: LogEnd::OfNamedNode, ..Until::default() };
-        let log_end = cluster.resolve_read_end(&until, &mut warnings)?.committed_last().unwrap_or(0) + 1;
-        warnings.iter().for_each(|warning| add_warning(exchange, warning));
+        let log_end = cluster.last_offset()?.unwrap_or(0) + 1;
         let oldest = match from.unwrap_or(EARLIEST) {
             from @ ReadFrom::Time(_) => Oldest::find(exchange, cluster, selection, from)?,
             from => Oldest {
@@ -172,21 +217,39 @@ impl Bounds {
     }
 
     /// Answers with all stored matches of the searched range.
-    fn answer(&self, exchange: &mut Exchange, searched: Range<u64>, found: Found) -> Result<(), WebError> {
+    fn answer(
+        &self,
+        exchange: &mut Exchange,
+        cluster: &Cluster,
+        selection: &Selection,
+        searched: Range<u64>,
+        found: Found,
+    ) -> Result<(), WebError> {
         if let Some(offset) = self.oldest.deleted_before {
             exchange.add_header("Tercet-Deleted-Before", &offset.to_string());
         }
         exchange.add_header("Tercet-Searched-From", &searched.start.to_string());
         exchange.add_header("Tercet-Next-Offset", &searched.end.to_string());
         exchange.add_header("Tercet-Offset", &(self.log_end - 1).to_string());
-        let body: Vec<u8> = Vec::from_iter(found.lines.into_iter().map(|line| line.bytes)).concat();
-        Ok(exchange.answer("200 OK", LINES, &body)?)
-    }
-}
+        let offsets = Vec::from_iter(found.lines.iter().map(|line| line.offset));
+        if let Some(lines) = Option::<Vec<_>>::from_iter(found.lines.into_iter().map(|line| line.bytes)) {
+            return Ok(exchange.answer("200 OK", LINES, &lines.concat())?);
+        }
 
-fn check_count(name: &str, count: usize) -> Result<usize, WebError> {
-    let error = || WebError::bad_input(format!("bad {name} '{count}': use 1 to {COUNT_MAX}"));
-    (1..=COUNT_MAX).contains(&count).then_some(count).ok_or_else(error)
+        let from = ReadFrom::Passing(StartAt::Offset(offsets[0]), self.oldest.passing);
+        let mut subscriber = selection.subscribe(cluster, from)?;
+        subscriber.end_before(offsets[offsets.len() - 1] + 1);
+        let mut stream = exchange.start_stream(LINES)?;
+        while !subscriber.has_ended() {
+            if let Some(event) =
+                subscriber.next(WAIT)?.filter(|event| offsets.binary_search(&event.offset).is_ok())
+            {
+                selection.print(&mut stream, &event)?;
+                stream.flush()?;
+            }
+        }
+        Ok(stream.finish()?)
+    }
 }
 
 /// Answers with the `count` oldest stored matches from a place on.
@@ -194,15 +257,16 @@ pub fn search_forwards(
     exchange: &mut Exchange,
     cluster: &Cluster,
     selection: &Selection,
-    count: usize,
+    wanted: Wanted,
     from: Option<ReadFrom>,
 ) -> Result<(), WebError> {
-    let count = check_count("first", count)?;
+    let count = wanted.check_count("first")?;
     let mut bounds = Bounds::find(exchange, cluster, selection, from)?;
     let first = bounds.oldest.offset;
     let mut next = first;
     let mut found = Found::default();
     let deadline = Instant::now() + SEARCH_TIME;
+    let mut next_check = deadline;
     while next < bounds.log_end {
         let mut read = || {
             let from = ReadFrom::Passing(StartAt::Offset(next), bounds.oldest.passing);
@@ -210,10 +274,11 @@ pub fn search_forwards(
             subscriber.end_before(bounds.log_end);
             while !subscriber.has_ended()
                 && found.lines.len() < count
-                && found.bytes < BYTES_MAX
-                && Instant::now() < deadline
+                && found.bytes < wanted.bytes_max()
+                && !wanted.is_over(deadline, exchange, &mut next_check)
             {
                 subscriber.next(WAIT)?.inspect(|event| found.add_if_matching(selection, event));
+                found.limit_memory();
                 next = subscriber.position().offset.min(bounds.log_end);
             }
             // A subscriber ends at once if it knows that its topics have no later event.
@@ -231,7 +296,7 @@ pub fn search_forwards(
             }
         }
     }
-    bounds.answer(exchange, first..next, found)
+    bounds.answer(exchange, cluster, selection, first..next, found)
 }
 
 /// Answers with the `count` newest stored matches in a range. It searches in steps that double.
@@ -239,11 +304,11 @@ pub fn search_backwards(
     exchange: &mut Exchange,
     cluster: &Cluster,
     selection: &Selection,
-    count: Option<usize>,
+    wanted: Wanted,
     from: Option<ReadFrom>,
     before: Option<ReadFrom>,
 ) -> Result<(), WebError> {
-    let count = check_count("last", count.unwrap_or(COUNT_DEFAULT))?;
+    let count = wanted.check_count("last")?;
     let mut bounds = Bounds::find(exchange, cluster, selection, from)?;
     let log_end = bounds.log_end;
     let oldest = &mut bounds.oldest;
@@ -255,11 +320,13 @@ pub fn search_backwards(
     let mut found = Found::default();
     let started = Instant::now();
     let mut deadline = started + FIRST_STEP_TIMEOUT;
-    while searched_from > oldest.offset && found.lines.len() < count && found.bytes < BYTES_MAX {
+    let mut next_check = started + SEARCH_TIME;
+    while searched_from > oldest.offset && found.lines.len() < count && found.bytes < wanted.bytes_max() {
         let start = searched_from.saturating_sub(step).max(oldest.offset);
-        let space = Space { lines: count - found.lines.len(), bytes: BYTES_MAX - found.bytes };
+        let space = Space { lines: count - found.lines.len(), bytes: wanted.bytes_max() - found.bytes };
+        let is_over = || wanted.is_over(deadline, exchange, &mut next_check);
         let Searched { found: older, from } =
-            match search_step(cluster, selection, oldest.passing, start..searched_from, space, deadline) {
+            match search_step(cluster, selection, oldest.passing, start..searched_from, space, is_over) {
                 // The step has begun among skipped offsets. It is repeated for the events after them, and the next one ends before them.
                 Err(Error::EventsLost { skipped: Some(skipped), .. }) if skipped.start >= oldest.offset => {
                     match searched_from.checked_sub(skipped.end) {
@@ -278,8 +345,9 @@ pub fn search_backwards(
             };
         found.bytes += older.bytes;
         older.lines.into_iter().rev().for_each(|line| found.lines.push_front(line));
+        found.limit_memory();
         searched_from = from;
-        step *= 2;
+        step = step.saturating_mul(2);
         deadline = started + SEARCH_TIME;
         // The step has dropped its oldest matches, so the answer is full.
         if from > start {
@@ -287,7 +355,7 @@ pub fn search_backwards(
         }
     }
 
-    bounds.answer(exchange, searched_from..end, found)
+    bounds.answer(exchange, cluster, selection, searched_from..end, found)
 }
 
 /// The newest matches in a range that fit into `space`. The newest one is kept even if it is too large. `None`: the time was over first.
@@ -297,24 +365,25 @@ fn search_step(
     passing: Passing,
     range: Range<u64>,
     space: Space,
-    deadline: Instant,
+    mut is_over: impl FnMut() -> bool,
 ) -> Result<Option<Searched>, Error> {
     let mut found = Found::default();
     let mut from = range.start;
     let mut subscriber = selection.subscribe(cluster, ReadFrom::Passing(StartAt::Offset(from), passing))?;
     subscriber.end_before(range.end);
     while !subscriber.has_ended() {
-        if Instant::now() >= deadline {
+        if is_over() {
             return Ok(None);
         }
         subscriber.next(WAIT)?.inspect(|event| found.add_if_matching(selection, event));
         // Newer matches replace the oldest ones.
         while found.lines.len() > space.lines || (found.bytes > space.bytes && found.lines.len() > 1) {
             if let Some(oldest) = found.lines.pop_front() {
-                found.bytes -= oldest.bytes.len();
+                found.bytes -= oldest.len();
                 from = oldest.offset + 1;
             }
         }
+        found.limit_memory();
     }
     Ok(Some(Searched { found, from }))
 }

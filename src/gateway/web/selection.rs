@@ -125,8 +125,9 @@ impl Selection {
 
     /// The first stored event of this selection from `time` on.
     pub fn find_time(&self, cluster: &Cluster, time: SystemTime) -> Result<u64, WebError> {
-        cluster.check_clocks(time)?;
-        Ok(cluster.find_stored_since(&self.list_filters(), time)?.first.0)
+        let offset = cluster.find_stored_since(&self.list_filters(), time)?.first.0;
+        cluster.check_clocks_at(time, offset)?;
+        Ok(offset)
     }
 
     pub fn matches(&self, event: &StoredEvent<'_>) -> bool {

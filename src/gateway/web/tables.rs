@@ -8,7 +8,7 @@
 use std::time::Instant;
 
 use serde_json::json;
-use tercet_client::{Cluster, DueTime, Error, Table, check_table_name, explain_direct_write};
+use tercet_client::{Cluster, DueTime, Error, Table, check_table_name};
 use tercet_core::base::limits::EVENT_BODY_BYTES_MAX;
 use tercet_core::base::text::shown;
 use tercet_core::entry::check_key;
@@ -17,7 +17,7 @@ use tercet_ops::forms::json::to_json_line;
 use tercet_ops::forms::rows::to_ms;
 
 use super::conditions::Conditions;
-use super::error::{WebError, add_warning};
+use super::error::WebError;
 use super::parameters::{Parameters, take_time};
 use super::read::{Permit, Semaphore};
 use super::trace::read_trace;
@@ -128,11 +128,6 @@ impl Tables {
         })
     }
 
-    /// A warning if the client's tags can be from an earlier cluster, where their offsets had other rows.
-    pub fn doubt(&self, conditions: &Conditions) -> Option<&'static str> {
-        (!conditions.is_empty() && self.cluster.is_replaced()).then_some(tercet_client::REPLACED)
-    }
-
     pub fn get(&self, exchange: &mut Exchange, name: &str, key: &[u8]) -> Result<(), WebError> {
         Parameters::of(&exchange.request)?.finish()?;
         let conditions = Conditions::of(&exchange.request)?;
@@ -146,12 +141,7 @@ impl Tables {
         if !conditions.passes_if_match(offset) {
             return Err(Error::conflict(describe(name, key, offset)).into());
         }
-        let doubt = self.doubt(&conditions);
-        if let Some(warning) = doubt {
-            super::selection::add_warning(exchange, warning);
-        }
-        let may_differ = conditions.passes_if_none_match(offset) || doubt.is_some();
-        let status = if may_differ { "200 OK" } else { "304 Not Modified" };
+        let status = if conditions.passes_if_none_match(offset) { "200 OK" } else { "304 Not Modified" };
         // Anybody may have written the value. Browsers don't show or run this type.
         Ok(exchange.answer(status, "application/octet-stream", &row.value)?)
     }
@@ -191,8 +181,7 @@ impl Tables {
             add_tag(exchange, offset);
         }
         let status = if is_put && is_new { "201 Created" } else { "200 OK" };
-        let mut answer = json!({ "offset": offset });
-        add_warning(&mut answer, explain_direct_write(name).filter(|_| is_put));
+        let answer = json!({ "offset": offset });
         Ok(exchange.answer(status, JSON, &to_json_line(&answer))?)
     }
 }

@@ -9,7 +9,7 @@ use tercet_core::http::Request;
 use tercet_ops::forms::rows::timers_json;
 
 use super::conditions::Conditions;
-use super::error::{WebError, add_warning};
+use super::error::WebError;
 use super::parameters::Parameters;
 use super::tables::Tables;
 
@@ -50,9 +50,7 @@ pub fn cancel(request: &mut Request, tables: &Tables) -> Result<Value, WebError>
     let is_wanted =
         |offset| conditions.passes_if_match(Some(offset)) && conditions.passes_if_none_match(Some(offset));
     if tables.take_turn(false, || tables.cluster.timers().cancel_if(&topic, &name, is_wanted))? {
-        let mut answer = json!({ "cancelled": true });
-        add_warning(&mut answer, tables.doubt(&conditions).map(str::to_owned));
-        return Ok(answer);
+        return Ok(json!({ "cancelled": true }));
     }
     let text = format!("the topic '{topic}' has no timer '{}'; it may have fired", shown(&name));
     Err(WebError::new("404 Not Found", "NotFound", text))

@@ -33,10 +33,10 @@ pub fn commit(
     request.id = request.id.or(header_id);
     read_trace(&exchange.request).iter().for_each(|trace| request.add_trace(trace));
 
-    let Stored { committed, warnings, logged_warnings } =
+    let Stored { committed, warnings } =
         tables.take_turn(has_puts(&request), || transaction::commit(&tables.cluster, &request))?;
     let mut answer = to_json(&committed);
-    for warning in warnings.into_iter().chain(logged_warnings) {
+    for warning in warnings {
         add_warning(&mut answer, Some(warning));
     }
     Ok(answer)

@@ -15,7 +15,7 @@ use tercet_core::base::ids::{LogIndex, Offset};
 use tercet_core::entry::{
     ArchiveRules, DEAD_LETTER_SUFFIX, Erasure, EventView, KeepRule, NEVER, Span, TopicRow, target_topic,
 };
-use tercet_core::protocol::erased::{Selection, any_selection};
+use tercet_core::protocol::erased::{Selection, any_selection, is_shown_delete};
 
 /// The filter remembers this many topics.
 const TOPICS_MAX: usize = 4096;
@@ -135,8 +135,13 @@ impl KeepFilter {
         offset >= kept_from && !(erased.includes(offset, clean_index) && self.is_erased(offset, event))
     }
 
-    /// Whether an erasure removes this stored event.
+    /// Whether an erasure keeps this event of the log from its readers.
     pub fn hides(&mut self, offset: Offset, event: &EventView<'_>) -> bool {
+        self.covers(offset, event) && !is_shown_delete(event)
+    }
+
+    /// Whether an erasure removes this stored event.
+    pub fn covers(&mut self, offset: Offset, event: &EventView<'_>) -> bool {
         self.policy_of(event.topic).erased.includes(offset, LogIndex::ZERO) && self.is_erased(offset, event)
     }
 

@@ -14,8 +14,8 @@ use tercet_core::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use tercet_core::base::limits::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, ENTRY_BYTES_MAX};
 use tercet_core::base::units::counted;
 use tercet_core::entry::{
-    CHOSEN_OFFSET_MAX, Configuration, ERASURES_MAX, Entry, EntryKind, FOREVER_NS, Jump, RestoreRule,
-    SealContext, encode_configuration, offset_at_time,
+    CHOSEN_OFFSET_MAX, Configuration, ERASURES_MAX, Entry, EntryKind, FOREVER_NS, Jump, ORIGINS_SINCE,
+    Origin, RestoreRule, SealContext, encode_configuration, offset_at_time,
 };
 
 use super::archive::{ArchiveNeeds, check_origins};
@@ -135,6 +135,10 @@ pub fn plan_restore<D: Disk + Clone>(
     configuration.restore_rule = added.or(earlier).filter(|_| has_restore_rule);
     if let Some(next) = options.next_offset {
         add_jump(&mut configuration, &point, next, read.end)?;
+    }
+    if configuration.cluster_version >= ORIGINS_SINCE {
+        let origin = Origin { cluster_id: old.cluster_id, end: point.header.next_offset() };
+        Arc::make_mut(&mut configuration.history).add_origin(origin);
     }
     let first_entry = seal_with_new_id(&mut configuration, &old, &point)?;
     Ok(RestorePlan {

@@ -106,7 +106,7 @@ fn check_configuration(settings: &Settings, configuration: &Configuration) -> Re
         || (names_max > 0 && names_max != settings.producers.names_max)
     {
         tracing::warn!(
-            "the settings in [producers] are ignored because the cluster was formatted with different values; to remember more ids of events, use `tercet ids --max`"
+            "the settings in [producers] are ignored because the cluster was formatted with different values"
         );
     }
     Ok(())

@@ -322,11 +322,17 @@ impl<F: DiskFile> LogReader<F> {
     }
 
     /// The first entry with events that a leader wrote at this Unix time or later, up to `upto`. It compares the first entries
-    /// of the segments, then searches one segment. The result is only as exact as the leaders' clocks.
+    /// of the segments, then searches one segment. The result is only as exact as the leaders' clocks. The times of the
+    /// events before `start` don't count.
     ///
     /// # Errors
     /// An entry on the way is damaged or unreadable.
-    pub fn read_from_time(&mut self, unix_ns: u64, upto: LogIndex) -> Result<Option<Entry>, ReadError> {
+    pub fn read_from_time(
+        &mut self,
+        start: Offset,
+        unix_ns: u64,
+        upto: LogIndex,
+    ) -> Result<Option<Entry>, ReadError> {
         self.populated = FileRange::default();
         // A binary search counts the segments whose first event is older than `unix_ns`. The scan begins in the last of them.
         let mut older = 0;
@@ -334,24 +340,27 @@ impl<F: DiskFile> LogReader<F> {
         while older < others {
             let middle = usize::midpoint(older, others);
             // With the time 0, this finds the segment's first entry with events.
-            match self.find_time_in(middle, 0, upto)? {
-                Some(first) if first.timestamp_unix_ns < unix_ns => older = middle + 1,
+            match self.find_time_in(middle, Offset::ZERO, 0, upto)? {
+                Some(first) if first.timestamp_unix_ns < unix_ns || first.base_offset < start => {
+                    older = middle + 1
+                }
                 _ => others = middle,
             }
         }
 
         for at in older.saturating_sub(1)..self.views.len() {
-            if let Some(header) = self.find_time_in(at, unix_ns, upto)? {
+            if let Some(header) = self.find_time_in(at, start, unix_ns, upto)? {
                 return Ok(self.read_from_index(header.index, upto, 1)?.pop());
             }
         }
         Ok(None)
     }
 
-    /// The header of a segment's first entry with events that was written at this Unix time or later.
+    /// The header of a segment's first entry with events from `start` on that was written at this Unix time or later.
     fn find_time_in(
         &mut self,
         at: usize,
+        start: Offset,
         unix_ns: u64,
         upto: LogIndex,
     ) -> Result<Option<EntryHeader>, ReadError> {
@@ -359,7 +368,7 @@ impl<F: DiskFile> LogReader<F> {
         let mut tail = Tail::before(self.views[at].segment.header());
         while tail.id.index < last {
             let header = self.header_at(at, tail)?;
-            if header.event_count > 0 && header.timestamp_unix_ns >= unix_ns {
+            if header.event_count > 0 && header.base_offset >= start && header.timestamp_unix_ns >= unix_ns {
                 return Ok(Some(header));
             }
             tail = tail.after(&header);

@@ -1,6 +1,6 @@
-//! Disk space that a node with an archive sets aside, so that an operator can shorten the archive of a full disk.
+//! Disk space that a node sets aside, so that an operator can shorten the log or the archive of a full disk.
 //!
-//! A change of the archive's rules is a log entry, and removing events from a file needs a new file. So a node that has used its last byte
+//! A trim or a change of the rules is a log entry, and removing events from a file needs a new file. So a node that has used its last byte
 //! could never free any. Allocated files without data hold the space. The log gets one of them when the disk becomes full, and the archive
 //! borrows the others. A measurement of the free space would not do: other programs can take that space, and quotas don't show in it.
 //!

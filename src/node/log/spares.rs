@@ -6,7 +6,7 @@
 //!
 //! A `memory` cluster writes no zeros. No entry waits for its flushes, but entries would wait for each slice.
 //!
-//! [`Spares`] creates, fills, renames and deletes these files. It also owns the *reserve*: files that hold disk space for the archive
+//! [`Spares`] creates, fills, renames and deletes these files. It also owns the *reserve*: files that hold space for a full disk
 //! (`reserve.rs`). A *refusal* is an error that may pass: a full disk, too many open files, or a missing permission.
 
 use std::path::{Path, PathBuf};

@@ -112,7 +112,7 @@ settings! {
             "after this idle time, a producer is inactive: its offsets are forgotten";
         "max" max: u32 = 100_000, Integer(1..=10_000_000), "maximum number of active producers";
         "names_max" names_max: u32 = 100_000, Integer(1..=1_000_000),
-            "maximum number of names: all producers, active or not, and consumers; ids of events have this limit until `tercet ids --max`";
+            "maximum number of names: all producers, active or not, and consumers";
     }
 
     [tables] TableSettings, "" {

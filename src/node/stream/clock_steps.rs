@@ -2,7 +2,8 @@
 //!
 //! A search by time assumes that the times in the log don't decrease. They do decrease if a leader's clock was ahead and was
 //! corrected, or if it was behind. Nobody can tell afterwards which of the two times was right. So the cluster remembers each step
-//! back, and a reader whose start or end lies within one gets an error.
+//! back, and a reader whose start or end lies within one gets an error. The exception is a step from a time that is still in the future.
+//! That time was the wrong one, so the search begins after the step.
 //!
 //! The steps are in memory, beside the producers' table, and checkpoints store them. Only applied entries add steps.
 
@@ -98,6 +99,28 @@ impl ClockSteps {
         let is_over =
             |step: &ClockStep| step.from_unix_ns > question.future_ns && step.offset <= question.first_stored;
         self.steps_covering(question.unix_ns).filter(|step| !is_over(step)).last()
+    }
+
+    /// The first event that a search for this time may find. The events before it have earlier times, or times that are still in the
+    /// future.
+    pub fn find_search_start(&self, unix_ns: u64, future_ns: u64) -> Offset {
+        // A merged step can hide steps between right times.
+        let unmerged = &self.steps[usize::from(self.steps.len() == STEPS_MAX)..];
+        let is_from_future =
+            |step: &&ClockStep| step.covers(unix_ns) && (unix_ns..step.from_unix_ns).contains(&future_ns);
+        unmerged.iter().rfind(is_from_future).map_or(Offset::ZERO, |step| step.offset)
+    }
+
+    /// Like [`Self::find`], but steps that the search passes come last. The client accepts such a step if its offset is after it.
+    pub fn find_after_start(&self, question: StepQuestion) -> Option<ClockStep> {
+        let start = self.find_search_start(question.unix_ns, question.future_ns);
+        let is_skipped = |step: &ClockStep| {
+            step.from_unix_ns > question.future_ns && step.offset <= start.max(question.first_stored)
+        };
+        self.steps_covering(question.unix_ns)
+            .filter(|step| !is_skipped(step))
+            .last()
+            .or_else(|| self.find(question))
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {

@@ -11,8 +11,8 @@
 use tercet_core::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
 use tercet_core::base::layout::layout;
 use tercet_core::entry::{
-    Configuration, EntryHeader, EntryKind, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, SUMS_SINCE, StatePart,
-    TABLES_SINCE,
+    Configuration, EntryHeader, EntryKind, HISTORY_SINCE, ID_TIMES_SINCE, IDS_MAX_SINCE, IDS_SINCE,
+    SUMS_SINCE, StatePart, TABLES_SINCE,
 };
 
 use super::ids::{CountLimits, IdLimits};
@@ -68,6 +68,8 @@ pub(super) struct LogState {
     pub(super) ids_max: Option<u32>,
     /// In this cluster version, ids and named publishers have sums, and ids last for a time.
     pub(super) has_sums: bool,
+    /// In this cluster version, no count shortens the time of an id.
+    pub(super) has_id_times: bool,
     /// The cluster version has tables.
     pub(super) may_have_tables: bool,
     /// The cluster version records where the times of events go backward, and where terms begin.
@@ -93,6 +95,7 @@ impl LogState {
         has_ids: false,
         ids_max: None,
         has_sums: false,
+        has_id_times: false,
         may_have_tables: false,
         has_history: false,
         erased_before: Offset::ZERO,
@@ -136,6 +139,7 @@ impl LogState {
         self.window_ns = configuration.producers_window_ns;
         self.has_ids |= configuration.cluster_version >= IDS_SINCE;
         self.has_sums |= configuration.cluster_version >= SUMS_SINCE;
+        self.has_id_times |= configuration.cluster_version >= ID_TIMES_SINCE;
         self.may_have_tables |= configuration.cluster_version >= TABLES_SINCE;
         self.has_history |= configuration.cluster_version >= HISTORY_SINCE;
         self.producers_max = configuration.producers_max;
@@ -160,7 +164,8 @@ impl LogState {
 
     pub(super) const fn id_limits(&self) -> IdLimits {
         match (self.ids_max, self.names_max as usize) {
-            (Some(max), _) if self.has_sums => IdLimits::ByTime { ids_max: max as usize },
+            _ if self.has_id_times => IdLimits::ByTime { ids_max: None },
+            (Some(max), _) if self.has_sums => IdLimits::ByTime { ids_max: Some(max as usize) },
             // With `ids_max`, one producer can keep that many ids, and half as many rows again remain for the other producers.
             (Some(max), _) => {
                 IdLimits::ByCount(CountLimits { rows_max: max as usize * 3 / 2, own_max: max as usize })

@@ -49,7 +49,7 @@ mod tests_state;
 pub use clock_steps::{ClockStep, ClockSteps, StepQuestion};
 pub use consumer_state::{ConsumerState, SavedState};
 pub use cursor::{Cursor, Matches};
-pub use ids::{FullPool, HashedId, IdKey, IdUsage, Original, TopicIds, id_key};
+pub use ids::{FullPool, HashedId, IdKey, IdUsage, LargeTopic, Original, TopicIds, id_key};
 pub use permissions::{ClientPermissions, Clients};
 pub use producer_table::{BrokenRule, DispensableCounts, EXPIRED_PER_ENTRY_MAX};
 pub use producers::{

@@ -22,7 +22,8 @@ use super::map::Map;
 
 /// A row that is due, or will be soon.
 pub struct Expiry {
-    pub time: RowTime,
+    /// `None`: the row is erased.
+    pub time: Option<RowTime>,
     /// The encoded delete, and then the delayed event if the row has one. The leader sets their sequences.
     pub events: Vec<u8>,
 }
@@ -65,24 +66,7 @@ impl<'a> Found<'a> {
     /// The delete of the row, and its delayed event.
     pub fn encode_events(self, body: &[u8], timestamp_unix_ns: u64) -> Vec<u8> {
         let topic = str::from_utf8(&self.row.table).expect("a table has the name of a topic");
-        // A change without a value is a delete. `label` is the value of the attribute that says so.
-        let label = RowChange::new(topic, &[], None).label();
-        let offset = self.offset.to_string();
-        let attributes = &[
-            (KEY_ATTRIBUTE, self.row.key.borrow()),
-            (ROW_ATTRIBUTE, label.as_bytes()),
-            (EXPIRED_ATTRIBUTE, offset.as_bytes()),
-        ];
-        let delete = EventParts {
-            sequence: Sequence(1),
-            timestamp_unix_ns,
-            priority: 0,
-            topic,
-            attributes,
-            body: &[],
-        };
-        let mut out = Vec::new();
-        encode_event(&mut out, &delete).expect("the row was valid");
+        let mut out = encode_delete(topic, self.row.key.borrow(), Some(self.offset), timestamp_unix_ns);
         if let Some((event, _)) = self.row.event.as_deref().and_then(next_checked) {
             let attributes: Vec<_> = event.attributes.iter().collect();
             encode_event(&mut out, &EventParts { body, ..event.to_parts(&attributes) })
@@ -90,6 +74,31 @@ impl<'a> Found<'a> {
         }
         out
     }
+}
+
+/// `expired` is the version of a row that is due.
+pub(super) fn encode_delete(
+    topic: &str,
+    key: &[u8],
+    expired: Option<u64>,
+    timestamp_unix_ns: u64,
+) -> Vec<u8> {
+    // A change without a value is a delete. `label` is the value of the attribute that says so.
+    let label = RowChange::new(topic, &[], None).label();
+    let expired = expired.map(|offset| offset.to_string());
+    let mut attributes = vec![(KEY_ATTRIBUTE, key), (ROW_ATTRIBUTE, label.as_bytes())];
+    attributes.extend(expired.as_ref().map(|offset| (EXPIRED_ATTRIBUTE, offset.as_bytes())));
+    let delete = EventParts {
+        sequence: Sequence(1),
+        timestamp_unix_ns,
+        priority: 0,
+        topic,
+        attributes: &attributes,
+        body: &[],
+    };
+    let mut out = Vec::new();
+    encode_event(&mut out, &delete).expect("the row was valid");
+    out
 }
 
 /// Rows without a time cost nothing here. A clone shares all memory.

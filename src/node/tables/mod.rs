@@ -8,11 +8,13 @@
 //! Copying all rows for a snapshot would delay the next events. So clones of [`Tables`] share their memory (see `map`).
 
 mod due_index;
+mod erased;
 mod key;
 mod map;
 mod read;
 
 pub use due_index::Expiry;
+pub use erased::{RowErasures, SweepPlace};
 pub use read::ClientRead;
 
 use std::borrow::Borrow;
@@ -264,9 +266,11 @@ impl Tables {
         let request = read.request();
         let bytes_max = QUERY_BYTES_MAX.min(request.bytes_max as usize);
         let page_time_ns = (self.due.len() > 0).then_some(log_time_ns);
+        let is_shown =
+            |row: &RowRef<'_>| !self.is_erased(read.erasures.as_deref(), request.table.as_bytes(), row);
         match request.kind {
             ReadKind::Row => {
-                let row = self.find_row(request.table.as_bytes(), request.key);
+                let row = self.find_row(request.table.as_bytes(), request.key).filter(is_shown);
                 encode_page(row.map(|row| self.with_time(row)), page_time_ns, bytes_max)
             }
             ReadKind::Page => {
@@ -278,7 +282,7 @@ impl Tables {
                 };
                 let table = self.tables.get(request.table.as_bytes());
                 let rows = table.into_iter().flat_map(|table| table.rows_from(first));
-                let rows = rows.take_while(|row| row.key.starts_with(request.key));
+                let rows = rows.take_while(|row| row.key.starts_with(request.key)).filter(is_shown);
                 encode_page(rows.map(|row| self.with_time(row)), page_time_ns, bytes_max)
             }
             ReadKind::Timers => {
@@ -300,18 +304,28 @@ impl Tables {
                 && matches_table(&filter, &row.table)
                 && matches_table(&read.readable, &row.table)
         });
+        let timers = timers.filter(|found| {
+            !self.is_erased(read.erasures.as_deref(), &found.row.table, &self.row_of(*found))
+        });
         let rows = timers.map(|found| (self.row_of(found), Some(found.to_due())));
         Some(encode_page(rows, Some(log_time_ns), bytes_max))
     }
 
-    /// Encodes the deletes of the rows that are due by `until`, as many as the leader writes for one commit. No row changes here.
-    pub fn list_due_rows(&self, until: ClockTimes, timestamp_unix_ns: u64) -> Vec<Expiry> {
+    /// Encodes the deletes of the rows that are due by `until`, as many as the leader writes for one commit. No row changes here. An erased
+    /// timer must not fire, so it is left to the sweep.
+    pub fn list_due_rows(
+        &self,
+        until: ClockTimes,
+        erasures: Option<&RowErasures>,
+        timestamp_unix_ns: u64,
+    ) -> Vec<Expiry> {
         let mut expiries = Vec::new();
         let mut bytes = 0;
-        for found in self.due.due_at(until).take(DUE_ROWS_MAX) {
+        let due = self.due.due_at(until).take(DUE_ROWS_MAX);
+        for found in due.filter(|found| !self.is_erased(erasures, &found.row.table, &self.row_of(*found))) {
             let events = found.encode_events(self.row_of(found).value, timestamp_unix_ns);
             bytes += events.len();
-            expiries.push(Expiry { time: found.time, events });
+            expiries.push(Expiry { time: Some(found.time), events });
             if bytes >= QUERY_BYTES_MAX {
                 break;
             }
@@ -534,7 +548,7 @@ mod tests {
 
     /// The topics of the leader's events for the rows that are due.
     fn find_due(tables: &Tables, log_ns: Option<u64>, unix_ns: Option<u64>) -> Vec<String> {
-        let expiries = tables.list_due_rows(ClockTimes { log_ns, unix_ns }, 0);
+        let expiries = tables.list_due_rows(ClockTimes { log_ns, unix_ns }, None, 0);
         let events = expiries.iter().flat_map(|expiry| checked_events(&expiry.events));
         events.map(|event| event.topic.to_owned()).collect()
     }

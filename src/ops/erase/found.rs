@@ -14,11 +14,12 @@ use tercet_client::{Cluster, Error, LogEnd, Read, ReadFrom, StartAt, StoredEvent
 use tercet_core::base::ids::Offset;
 use tercet_core::base::limits::ATTRIBUTES_BYTES_MAX;
 use tercet_core::entry::{
-    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, NEVER, RETRY_ATTRIBUTE, Span,
-    TIMERS_PRODUCER, consumer_of, partition_of, split_partition,
+    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, KEY_ATTRIBUTE, NEVER, RETRY_ATTRIBUTE,
+    Span, TIMERS_PRODUCER, consumer_of, partition_of, split_partition,
 };
 use tercet_core::protocol::erased::{Erased, Selection, any_selection};
 
+use super::rows::find_prefix_of_parts;
 use super::{Rows, Target};
 
 const WHOLE_LOG: Span = Span::new(Offset(1), NEVER);
@@ -131,13 +132,23 @@ pub(super) fn find_timer_links(
     Ok(links)
 }
 
-/// Whether a timer has published an event of the target at `first` or later.
-pub(super) fn has_fired_since(cluster: &Cluster, target: Target<'_>, first: Offset) -> Result<bool, Error> {
-    let mut has_fired = false;
-    visit_stored(cluster, target.topic, Span::new(first, NEVER), |event| {
-        has_fired |= event.producer == TIMERS_PRODUCER && target.selects(event, &BTreeSet::new());
-    })?;
-    Ok(has_fired)
+/// Passes each event of a row such as `ada|EUR` to `take`, also if the row is deleted, unless that event is erased already.
+pub(super) fn visit_parts(
+    cluster: &Cluster,
+    target: Target<'_>,
+    mut take: impl FnMut(&[u8], &StoredEvent<'_>),
+) -> Result<(), Error> {
+    let Some(prefix) = find_prefix_of_parts(cluster, target)? else { return Ok(()) };
+    let state = cluster.archive_state()?;
+    visit_stored(cluster, target.topic, WHOLE_LOG, |event| {
+        let Some(key) = event.attributes.get(KEY_ATTRIBUTE).filter(|key| key.starts_with(&prefix)) else {
+            return;
+        };
+        let erasure = Target { erased: Erased::Key(key), ..target }.find_erasure(&state);
+        if erasure.is_none_or(|erasure| event.offset >= erasure.before.0) {
+            take(key, event);
+        }
+    })
 }
 
 impl Found {
@@ -149,7 +160,7 @@ impl Found {
             }
             read => read?,
         }
-        found.rows = Rows::find(cluster, target, &found.linked, NEVER)?;
+        found.rows = Rows::find(cluster, target, &found.linked)?;
         found.find_consumers(cluster, target.topic)?;
         Ok(found)
     }
@@ -186,9 +197,19 @@ impl Found {
             }
             Erased::All | Erased::Key(_) => WHOLE_LOG,
         };
+        let erased_before =
+            target.find_erasure(&cluster.archive_state()?).map_or(0, |erasure| erasure.before.0);
         for topic in &topics {
-            visit_stored(cluster, topic, span, |event| self.note_event(target, event))?;
+            // Readers also get the deletes that are erased.
+            visit_stored(cluster, topic, span, |event| {
+                if event.offset >= erased_before {
+                    self.note_event(target, event);
+                }
+            })?;
         }
+        visit_parts(cluster, target, |key, event| {
+            self.note_event(Target { erased: Erased::Key(key), ..target }, event)
+        })?;
         for topic in &letter_topics {
             visit_stored(cluster, topic, span, |letter| self.note_letter(target, letter))?;
         }

@@ -1,8 +1,8 @@
 //! Erases events, so that no reader gets their data, and reports whether their bytes are gone.
 //!
 //! An erasure is a record in the cluster's rules. Each node hides the matching events and their copies from its readers, and the bytes go
-//! with the trim. But tables apply every event, so that all nodes stay equal. So [`erase`] also deletes the rows and timers that have the
-//! data, and then repeats the erasure, which covers these deletes too.
+//! with the trim. The leader deletes the rows and timers that it covers. But those deletes have the keys, and follow the erasure. So
+//! [`erase`] deletes the rows first.
 
 mod found;
 mod rows;
@@ -14,11 +14,12 @@ pub use self::found::{Found, visit_events};
 pub use self::rows::Rows;
 use tercet_client::{ArchiveChange, ArchiveReport, ArchiveState, Cluster, Error};
 use tercet_core::base::ids::Offset;
-use tercet_core::entry::{Erasure, LATER_PREFIX, NEVER, validate_topic};
+use tercet_core::entry::{Erasure, LATER_PREFIX, validate_topic};
 use tercet_core::protocol::erased::Erased;
 
-/// Programs can write rows again while they are deleted.
-const ROUNDS_MAX: usize = 8;
+/// How the bytes of erased events can leave a log that keeps all other events.
+pub const TRIM_ADVICE: &str = "to remove them and keep all other events, run `tercet topic keep '*' --forever`, then set \
+    log.retention_age on all nodes, and restart them one by one";
 const REPORT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The events that a user names.
@@ -44,10 +45,9 @@ impl Target<'_> {
     }
 
     /// Erases the events of the rows that belong to the target's key, but have another one.
-    fn store_other_keys(&self, cluster: &Cluster, rows: &Rows) -> Result<(), Error> {
-        let Erased::Key(key) = self.erased else { return Ok(()) };
-        let mut others = rows.rows.iter().filter(|row| row.key != key);
-        others.try_for_each(|row| self.store(cluster, Erased::Key(&row.key)))
+    fn store_other_keys(&self, cluster: &Cluster, keys: &BTreeSet<Vec<u8>>) -> Result<(), Error> {
+        let Erased::Key(own) = self.erased else { return Ok(()) };
+        keys.iter().filter(|key| *key != own).try_for_each(|key| self.store(cluster, Erased::Key(key)))
     }
 
     fn store(&self, cluster: &Cluster, erased: Erased<'_>) -> Result<(), Error> {
@@ -55,34 +55,21 @@ impl Target<'_> {
     }
 }
 
-/// Stores the erasure, and deletes the rows and timers with its data. `linked` has the offsets of copies that the nodes can't recognize.
+/// Deletes the rows and timers with the target's data, and stores the erasure. `linked` has the offsets of copies that the nodes can't
+/// recognize.
 pub fn erase(cluster: &Cluster, target: Target<'_>, mut linked: BTreeSet<Offset>) -> Result<(), Error> {
-    // If this program is killed after an erasure, the next one finds no links. So the linked rows go first.
-    if matches!(target.erased, Erased::Offset(_)) && !linked.is_empty() {
-        Rows::find(cluster, target, &linked, NEVER)?.delete(cluster, target)?;
-    }
-    let mut unerased = linked.clone();
-    for _ in 0..ROUNDS_MAX {
-        // An erasure hides the links to later copies, so those go first. And the target's erasure is complete last.
-        unerased.iter().rev().try_for_each(|offset| target.store(cluster, Erased::Offset(*offset)))?;
-        target.store(cluster, target.erased)?;
-        let Some(erasure) = target.find_erasure(&cluster.archive_state()?) else { return Ok(()) };
-        let rows = Rows::find(cluster, target, &linked, erasure.before)?;
-        // The first erasure of a row is for a kill, and the second one covers its delete.
-        target.store_other_keys(cluster, &rows)?;
-        rows.delete(cluster, target)?;
-        target.store_other_keys(cluster, &rows)?;
-        // A timer may have fired since the erasure was stored.
-        unerased = &found::find_timer_links(cluster, target, &linked)? - &linked;
-        if rows.is_empty() && unerased.is_empty() && !found::has_fired_since(cluster, target, erasure.before)?
-        {
-            return Ok(());
-        }
-        linked.extend(&unerased);
-    }
-    let text =
-        "programs write such rows or timers again and again; stop them, and repeat the command".to_owned();
-    Err(Error::conflict(text))
+    let rows = Rows::find(cluster, target, &linked)?;
+    let mut keys = BTreeSet::from_iter(rows.rows.iter().map(|row| row.key.clone()));
+    // The first erasure of such a row is for a kill, and the second one covers its delete.
+    target.store_other_keys(cluster, &keys)?;
+    rows.delete(cluster, target)?;
+    found::visit_parts(cluster, target, |key, _| _ = keys.insert(key.to_vec()))?;
+    target.store_other_keys(cluster, &keys)?;
+    // A timer may have fired since the caller's search.
+    linked.extend(found::find_timer_links(cluster, target, &linked)?);
+    // An erasure hides the links to later copies, so those go first. And the target's erasure is complete last.
+    linked.iter().rev().try_for_each(|offset| target.store(cluster, Erased::Offset(*offset)))?;
+    target.store(cluster, target.erased)
 }
 
 /// The members that have not reported that they apply the target's erasure.
@@ -110,11 +97,9 @@ fn list_members(state: &ArchiveState, is_chosen: impl Fn(&ArchiveReport) -> bool
     state.members.iter().filter(|member| is_chosen(&member.report)).map(|member| member.node.0).collect()
 }
 
-/// The members whose files may have bytes of the target's events. `rows` are the current ones with that data.
-pub fn list_holders(state: &ArchiveState, erasure: Option<Erasure>, rows: &Rows) -> Vec<u16> {
+/// The members whose files may have bytes of the target's events.
+pub fn list_holders(state: &ArchiveState, erasure: Option<Erasure>) -> Vec<u16> {
     list_members(state, |report| match erasure {
-        // Each snapshot has the rows, and snapshots are in the log.
-        _ if !rows.is_empty() => true,
         Some(erasure) => !report.is_clean_of(&erasure),
         None => may_have_hidden_copies(state),
     })

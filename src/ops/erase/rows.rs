@@ -24,20 +24,14 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// Finds those that were written before the offset `before`.
-    pub fn find(
-        cluster: &Cluster,
-        target: Target<'_>,
-        linked: &BTreeSet<Offset>,
-        before: Offset,
-    ) -> Result<Self, Error> {
+    pub fn find(cluster: &Cluster, target: Target<'_>, linked: &BTreeSet<Offset>) -> Result<Self, Error> {
         let is_erased = |key: Option<&[u8]>, offset: u64| {
             let is_named = match target.erased {
                 Erased::All => true,
                 Erased::Key(erased) => key == Some(erased),
                 Erased::Offset(erased) => offset == erased.0,
             };
-            offset < before.0 && (is_named || linked.contains(&Offset(offset)))
+            is_named || linked.contains(&Offset(offset))
         };
         let tables = cluster.tables()?;
         let mut found = Self::default();
@@ -45,8 +39,7 @@ impl Rows {
             visit_rows(&mut cluster.table(target.topic)?, target.erased, |row| {
                 found.rows.extend(is_erased(Some(&row.key), row.offset).then_some(row));
             })?;
-            let parts = list_parts(cluster, target)?.into_iter();
-            found.rows.extend(parts.filter(|row| row.offset < before.0));
+            found.rows.extend(list_parts(cluster, target)?);
         }
         if target.timer_table().is_some() {
             let timers = cluster.timers().list(target.topic, usize::MAX)?.into_iter();
@@ -54,8 +47,6 @@ impl Rows {
                 .filter(|timer| is_erased(Some(timer.key.as_ref().unwrap_or(&timer.name)), timer.offset));
             found.timers.extend(timers.map(|timer| Version { key: timer.name, offset: timer.offset }));
         }
-        let is_older = |version: &Version| version.offset < before.0;
-        assert!(found.rows.iter().chain(&found.timers).all(is_older), "an erasure deletes no later row");
         Ok(found)
     }
 
@@ -91,15 +82,19 @@ impl Rows {
     }
 }
 
-/// In the state of a shared consumer, rows such as `ada|EUR` belong to the key `ada`.
-fn list_parts(cluster: &Cluster, target: Target<'_>) -> Result<Vec<Version>, Error> {
-    let Erased::Key(key) = target.erased else { return Ok(Vec::new()) };
+/// In the state of a shared consumer, rows such as `ada|EUR` belong to the key `ada`. Returns their prefix.
+pub(super) fn find_prefix_of_parts(cluster: &Cluster, target: Target<'_>) -> Result<Option<Vec<u8>>, Error> {
+    let Erased::Key(key) = target.erased else { return Ok(None) };
     let prefix = [key, b"|"].concat();
     let owner = cluster.list_state_owners()?.into_iter().find(|owner| owner.table == target.topic);
-    let Some(owner) = owner.filter(|_| check_key(&prefix).is_ok()) else { return Ok(Vec::new()) };
-    if !cluster.consumers()?.iter().any(|it| it.is_shared && it.name == consumer_of(&owner.consumer)) {
-        return Ok(Vec::new());
-    }
+    let Some(owner) = owner.filter(|_| check_key(&prefix).is_ok()) else { return Ok(None) };
+    let is_shared =
+        cluster.consumers()?.iter().any(|it| it.is_shared && it.name == consumer_of(&owner.consumer));
+    Ok(is_shared.then_some(prefix))
+}
+
+fn list_parts(cluster: &Cluster, target: Target<'_>) -> Result<Vec<Version>, Error> {
+    let Some(prefix) = find_prefix_of_parts(cluster, target)? else { return Ok(Vec::new()) };
     let rows = cluster.table(target.topic)?.list(prefix)?;
     Ok(rows.into_iter().map(|row| Version { key: row.key, offset: row.offset }).collect())
 }

@@ -15,6 +15,7 @@ use tercet_core::entry::{ArchivedTopic, FOREVER_NS, KeepRule, Span};
 use tercet_core::protocol::client::NodeRole;
 
 use super::{Finding, finding};
+use crate::erase::TRIM_ADVICE;
 
 const ONLY_READABLE: &str = "the rules and their counts cover only the topics that this client may read; an administrator sees all topics";
 
@@ -149,6 +150,19 @@ pub(super) fn check_archive(status: &NodeStatus) -> Option<Finding> {
             format!("the archive lacks {}", counted(missing, "offset", "offsets")),
             advice,
             "archive-has-gaps.md",
+        )
+    })
+}
+
+/// Names the erasures whose bytes would stay for ever, on the leader.
+pub(super) fn check_erasures(status: &NodeStatus) -> Option<Finding> {
+    let metrics = &status.metrics;
+    let is_trimmed = metrics.retention_bytes != u64::MAX || metrics.retention_age_ns != u64::MAX;
+    (status.role == NodeRole::Leader && metrics.erasures > 0 && !is_trimmed).then(|| {
+        finding(
+            "the bytes of erased events stay",
+            format!("The log is never trimmed; {TRIM_ADVICE}"),
+            "erased-bytes-stay.md",
         )
     })
 }

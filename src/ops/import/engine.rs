@@ -270,7 +270,6 @@ impl Engine<'_> {
 
             let row = RowChange::find(event.topic, attributes.iter().copied(), event.body);
             row.inspect(|row| self.tally.record_row(row));
-            self.tally.record_direct_write(event.topic, row.as_ref());
             self.tally.imported_times.note(&parsed);
 
             let copy_warnings = parsed.copy_warnings;

@@ -23,6 +23,9 @@ use super::republished;
 
 /// The longest key of an event that is no row. Half of the space remains for other attributes.
 pub const KEY_BYTES_MAX: usize = limits::ATTRIBUTES_BYTES_MAX / 2;
+/// The copy of a stored event has the original's id under this name, which is as long as that of an id. As an id, it would drop an event
+/// that was rightly stored twice, and a long history would fill the table of ids.
+const COPIED_ID_ATTRIBUTE: &str = "copied.id";
 
 /// The options that turn a line into an event.
 #[derive(Default)]
@@ -39,6 +42,8 @@ pub struct Fields {
     pub are_exported: bool,
     /// Exported timers get no ids, so they are set even if an earlier import has set them.
     pub repeats_timers: bool,
+    /// The id of a copied event stays an id.
+    pub keeps_ids: bool,
     /// The exported rows may change the state of a consumer.
     pub is_forced: bool,
     /// A line without a valid key is only counted.
@@ -85,6 +90,8 @@ pub struct InputEvent<'a> {
     pub copied_expiry: Option<DueTime>,
     /// The offset that an exported timer had, or zero.
     pub exported_offset: u64,
+    /// The line has the offset of a stored event.
+    is_copy: bool,
     pub copy_warnings: Vec<&'static str>,
 }
 
@@ -103,8 +110,7 @@ struct Line {
     /// The delay of an expiring row counts from this time.
     written_unix_ns: Option<u64>,
     // These fields say where the original was stored. The copy gets its own values.
-    #[serde(default, rename = "offset")]
-    _offset: IgnoredAny,
+    offset: Option<IgnoredAny>,
     #[serde(default, rename = "index")]
     _index: IgnoredAny,
     #[serde(default, rename = "producer")]
@@ -199,6 +205,7 @@ impl<'a> InputEvent<'a> {
             due: None,
             copied_expiry: None,
             exported_offset: 0,
+            is_copy: false,
             copy_warnings: Vec::new(),
         }
     }
@@ -219,6 +226,13 @@ impl<'a> InputEvent<'a> {
             attributes.retain(|(name, _)| name != ID_ATTRIBUTE);
         }
         let row = RowChange::find(&topic, attributes.iter().map(|(name, value)| (&**name, &**value)), &body);
+        // If the copy fired, the copy of its delayed event could follow. If it didn't, it would disarm the timer with its name.
+        if let Some(target) = target_topic(&topic).filter(|_| row.is_some_and(|row| row.value.is_some())) {
+            return Err(format!(
+                "it sets a timer, which can't be copied as an event; leave out the lines of '{topic}', and set each timer that is still \
+                 needed with `tercet publish --topic '{target}' --at TIME --name KEY`"
+            ));
+        }
         let copied_expiry =
             row.and_then(|row| DueTime::of_copy(&row)).map(|expiry| match (expiry, line.written_unix_ns) {
                 (DueTime::After(delay), Some(written)) => {
@@ -239,6 +253,7 @@ impl<'a> InputEvent<'a> {
             timestamp_unix_ns: line.timestamp_unix_ns,
             due: None,
             exported_offset: 0,
+            is_copy: line.offset.is_some(),
         })
     }
 
@@ -269,6 +284,9 @@ impl<'a> InputEvent<'a> {
         let mut event = Self { body, due: time.map(Due::from), ..Self::plain(table, &[]) };
         // The timers of a topic are rows of the table `tercet.later.TOPIC`, from which `target_topic` takes the topic.
         match (line.event, target_topic(table).zip(time)) {
+            (None, _) if target_topic(table).is_some() => {
+                return Err("it has no `event`, so it is no exported timer".to_owned());
+            }
             (None, _) => {
                 event.attributes.push((KEY_ATTRIBUTE.to_owned(), key));
                 event.mark_as_put();
@@ -300,10 +318,10 @@ impl<'a> InputEvent<'a> {
     /// When the event expires or is due. An exported line's own time wins over the options. That time has a name only for a timer.
     pub fn timing<'e>(&'e self, fields: &'e Fields) -> Timing<'e> {
         match (&self.due, &fields.due) {
-            (Some(Due { time, name: None }), _) => Timing::Expiring(*time),
+            (Some(Due { time, name: None }), _) => Timing::ExpiringUnchecked(*time),
             (None, Some(due)) if fields.are_rows => Timing::Expiring(due.time),
             (Some(due), _) | (None, Some(due)) => Timing::Later(due),
-            (None, None) => self.copied_expiry.map_or(Timing::Now, Timing::Expiring),
+            (None, None) => self.copied_expiry.map_or(Timing::Now, Timing::ExpiringUnchecked),
         }
     }
 
@@ -325,6 +343,9 @@ impl<'a> InputEvent<'a> {
 
     /// Sets attributes to fields of the body. The error names the attribute, and says what is wrong.
     pub fn with_fields(mut self, fields: &Fields) -> Result<Self, FieldError> {
+        if self.is_copy && !fields.keeps_ids {
+            self.turn_id_into_data();
+        }
         if let Some(field) = &fields.key {
             let bytes_max = if fields.are_rows { limits::KEY_BYTES_MAX } else { KEY_BYTES_MAX };
             let key = self
@@ -351,6 +372,14 @@ impl<'a> InputEvent<'a> {
             self.set(ID_ATTRIBUTE, fields.id_prefix.clone() + &id);
         }
         Ok(self)
+    }
+
+    fn turn_id_into_data(&mut self) {
+        if self.attributes.iter().any(|(name, _)| name == ID_ATTRIBUTE) {
+            self.attributes.retain(|(name, _)| name != COPIED_ID_ATTRIBUTE);
+            let ids = self.attributes.iter_mut().filter(|(name, _)| name == ID_ATTRIBUTE);
+            ids.for_each(|(name, _)| COPIED_ID_ATTRIBUTE.clone_into(name));
+        }
     }
 
     fn read_field(&self, flag: &str, field: &str, bytes_max: usize) -> Result<String, String> {

@@ -9,7 +9,6 @@ use std::time::{Duration, SystemTime};
 
 use tercet_client::{Due, DueTime, Row};
 use tercet_core::base::units::counted;
-use tercet_core::entry::target_topic;
 
 use super::event::InputEvent;
 
@@ -43,8 +42,6 @@ pub fn sort_timers(rows: &mut [Row]) {
 pub struct ImportedTimes {
     expired_rows: u64,
     overdue_timers: u64,
-    /// Ordinary rows in a table of timers.
-    other_rows: u64,
     /// The name of the previous timer in the input.
     last_name: Vec<u8>,
     last_rank: Option<Rank>,
@@ -66,7 +63,6 @@ impl ImportedTimes {
                 self.last_name.clone_from(name);
                 self.last_rank = rank;
             }
-            _ if target_topic(&line.topic).is_some() => self.other_rows += 1,
             Some(expiry) => self.expired_rows += u64::from(expiry.time.remaining().is_zero()),
             None => {}
         }
@@ -86,10 +82,6 @@ impl ImportedTimes {
         add(
             self.overdue_timers,
             "a time in the past, so the timer fires at once; check the export's age and units",
-        );
-        add(
-            self.other_rows,
-            "no `event`, unlike an exported timer; without a time, such a row never fires. Check `tercet timer list`",
         );
         // An export rounds times to milliseconds, so a correct export can seem unsorted too. Only input sorted by name gets the warning.
         if self.has_falling_rank && !self.has_falling_name {

@@ -65,7 +65,7 @@ pub enum InputEnd {
     TooLong {
         line: u64,
     },
-    /// A line is no event in JSON.
+    /// A line is no valid event.
     NoEvent {
         line: u64,
         reason: String,
@@ -91,7 +91,7 @@ impl fmt::Display for InputEnd {
             Self::TooLong { line } => {
                 write!(f, "line {line} is too long for an event (maximum: {EVENT_BODY_BYTES_MAX} bytes)")
             }
-            Self::NoEvent { line, reason } => write!(f, "line {line} is no event in JSON: {reason}"),
+            Self::NoEvent { line, reason } => write!(f, "line {line} is no valid event: {reason}"),
             Self::NotText(error) => error.fmt(f),
             Self::AllSkipped(first) => write!(f, "all lines were skipped, so nothing is stored: {first}"),
         }

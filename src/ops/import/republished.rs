@@ -11,7 +11,7 @@ const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks th
     newer values. Under another topic it makes no rows, or with --rows no deletes. To copy a table, use `tercet table export` and \
     `tercet table import`";
 const COPY_OF_TRANSACTIONS: &str = "the input has writes of transactions, which are copied one by one. If it lacks some of their writes, \
-    add those yourself: a transaction is refused once its id is copied";
+    add those yourself";
 const COPY_OF_RETRIES: &str = "the input has events from `tercet consumer retry`. If this cluster also gets their originals or their dead \
     letters, its consumers can handle these events twice. With --rows, they can replace newer values. To prevent both, leave out \
     the lines with tercet.dead_letter";

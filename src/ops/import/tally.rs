@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tercet_client::Ack;
-use tercet_client::explain_direct_write;
 use tercet_core::base::units::counted;
 use tercet_core::entry::RowChange;
 
@@ -37,8 +36,6 @@ pub struct Tally {
     pub imported_times: ImportedTimes,
     /// Each warning of the run, once.
     pub warnings: Vec<String>,
-    /// The warning about the first write to a table of timers, for clients of HTTP. A command gets the library's warning.
-    pub direct_write: Option<String>,
     /// The lowest acknowledged offset. `None` also if the cluster has forgotten the offset of a line.
     pub first_offset: Option<u64>,
     /// An acknowledgement had no offset, so the lowest offset stays unknown.
@@ -65,13 +62,6 @@ impl Tally {
     pub fn record_row(&mut self, row: &RowChange<'_>) {
         if self.keys.len() < KEYS_MAX {
             self.keys.insert(self.keys.hasher().hash_one((row.table, row.key)));
-        }
-    }
-
-    /// A delete only cancels its timer, and needs no warning.
-    pub fn record_direct_write(&mut self, topic: &str, row: Option<&RowChange<'_>>) {
-        if self.direct_write.is_none() && row.is_none_or(|row| row.value.is_some()) {
-            self.direct_write = explain_direct_write(topic);
         }
     }
 

@@ -82,9 +82,7 @@ pub struct Warnings {
 
 impl Warnings {
     fn from_log(text: &str) -> Self {
-        // On a busy machine, the leader can answer late.
-        let warnings =
-            text.lines().filter(|line| line.contains("warning") && !line.contains("no leader within"));
+        let warnings = text.lines().filter(|line| line.contains("warning"));
         // These are for users who want all rows of a table.
         let warnings = warnings.filter(|line| !line.contains("whose events retention has deleted"));
         let given_up = warnings.clone().filter(|line| line.contains(GIVEN_UP)).count();

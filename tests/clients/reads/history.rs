@@ -139,7 +139,7 @@ impl History {
         self.note(command);
         let line =
             format!("{command} --json --timeout {}s --servers {}", LIMIT.as_secs(), self.cluster.servers());
-        run(&Vec::from_iter(line.split(' '))).expect_code(0).json()
+        run(&Vec::from_iter(line.split(' '))).expect_erased().json()
     }
 
     #[track_caller]

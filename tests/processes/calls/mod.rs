@@ -134,7 +134,7 @@ fn repeated_call_gets_the_same_reply_until_its_erasure() {
     cluster.kill_and_restart();
     assert_eq!(command(&cluster, &order("ada")).json(), reply("1 ada-order", 1, true));
 
-    command(&cluster, "topic erase orders --key ada --yes").expect_code(0);
+    command(&cluster, "topic erase orders --key ada --yes").expect_erased();
     command(&cluster, &order("ada")).expect_code(1).expect_line("the call was applied once");
     assert_eq!(command(&cluster, &order("ben")).json(), reply("2 ben-order", 2, true));
 }
@@ -147,7 +147,7 @@ fn slow_service_serves_no_erased_reply() {
     let file = cluster.path("continue");
     let client = connect(&cluster);
     client.anonymous_publisher().unwrap().publish(Event::new("wait", file.to_str().unwrap())).unwrap();
-    command(&cluster, "topic erase orders --key ada --yes").expect_code(0);
+    command(&cluster, "topic erase orders --key ada --yes").expect_erased();
     let commit = || cluster.status()[0]["commit_index"].as_u64().unwrap();
     let before = commit();
     std::thread::scope(|scope| {

@@ -224,12 +224,12 @@ fn backups_carry_the_archive_and_its_erasures() {
     orders.extend(publish_orders(&cluster, &["customer-17", "customer-18"]).pop());
     let erase = "topic erase orders.new --key customer-17 --json";
     tercet(&cluster, erase).expect_code(2).expect_line("--yes");
-    tercet(&cluster, &format!("{erase} --yes")).expect_code(0);
+    tercet(&cluster, &format!("{erase} --yes")).expect_erased();
     let later = publish_orders(&cluster, &["customer-17"]);
     wait_for("the last copy", || (tercet(&cluster, erase).json()["is_gone"] == true).then_some(()));
     assert_eq!(tercet(&cluster, erase).json()["has_later_events"], true);
     assert_orders(&cluster, &[&orders[..], &later].concat());
-    tercet(&cluster, "topic erase orders.new --key-base64 Y3VzdG9tZXItMTc= --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders.new --key-base64 Y3VzdG9tZXItMTc= --yes").expect_erased();
     tercet(&cluster, "topic erase orders.nwe --key customer-17 --yes").expect_code(1);
     wait_for("the last copy", || (tercet(&cluster, erase).json()["is_gone"] == true).then_some(()));
     assert!(!has_text(&cluster.nodes[0].data_dir, "customer-17") && has_text(&backup, "customer-17"));

@@ -117,7 +117,7 @@ fn erased_retry_is_not_repeated() {
     };
     let result = |now, before| json!({ "name": "scores", "published": now, "published_before": before, "replayed": 0 });
     assert_eq!(retry(" --offset 5"), result(1, 0));
-    tercet(&cluster, "topic erase pay --key bob --yes").expect_code(0);
+    tercet(&cluster, "topic erase pay --key bob --yes").expect_erased();
     wait_archived(&client);
 
     for (now, before) in [(2, 0), (0, 2)] {
@@ -130,8 +130,8 @@ fn erased_retry_is_not_repeated() {
     publish(&client, "pay", &["dan", "eve"]);
     // The two copies fail again too.
     reject(&client, "pay", 4);
-    tercet(&cluster, "topic erase scores.dead-letter --key dan --yes").expect_code(0);
-    tercet(&cluster, "topic erase pay --key eve --yes").expect_code(0);
+    tercet(&cluster, "topic erase scores.dead-letter --key dan --yes").expect_erased();
+    tercet(&cluster, "topic erase pay --key eve --yes").expect_erased();
     let retried = retry("");
     assert_eq!(retried["published"], 2);
     assert!(!cluster.nodes[0].stderr().contains("refused"), "{}", cluster.nodes[0].stderr());
@@ -154,7 +154,7 @@ fn unrecorded_retry_that_was_erased_is_doubtful() {
         let attributes = [("tercet.dead_letter", letter.as_bytes()), ("key", key.as_bytes())];
         old.publish(Event::new("pay", key).with_attributes(&attributes)).unwrap();
     }
-    tercet(&cluster, "topic erase pay --offset 6 --yes").expect_code(0);
+    tercet(&cluster, "topic erase pay --offset 6 --yes").expect_erased();
     wait_archived(&client);
 
     for _ in 0..2 {
@@ -245,7 +245,7 @@ fn ageing_and_wider_rules_keep_no_backup() {
     let quote = publish(&client, "quotes", &["old"]);
     let backup = back_up(&cluster);
     tercet(&cluster, "topic keep orders.new --stop --yes").expect_code(0);
-    tercet(&cluster, "topic erase orders.new --key bob --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders.new --key bob --yes").expect_erased();
     wait_archived(&client);
     wait_for("ageing", || {
         (client.archive_state().ok()?.rules.keeps_topic_from("quotes").0 > quote).then_some(())
@@ -259,7 +259,7 @@ fn update_notes_erased_events_until_its_log_loses_them() {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
     publish(&client(&cluster), "mail", &["ada", "bob"]);
     let backup = back_up(&cluster);
-    tercet(&cluster, "topic erase mail --key bob --yes").expect_code(0);
+    tercet(&cluster, "topic erase mail --key bob --yes").expect_erased();
     update(&cluster, "").expect_line("the log of this backup can have erased events");
     assert_eq!(export(&backup), ["ada"]);
 
@@ -472,7 +472,7 @@ fn import_takes_events_from_the_log_of_a_backup() {
     publish(&client(&cluster), "orders", &["ada", "bob", "cyd"]);
     let backup = back_up(&cluster).display().to_string();
     publish(&client(&cluster), "orders", &["dan"]);
-    tercet(&cluster, "topic erase orders --key bob --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders --key bob --yes").expect_erased();
     restart_with(&mut cluster, keep_briefly);
     wait_archived(&client(&cluster));
     cluster.nodes[0].stop();

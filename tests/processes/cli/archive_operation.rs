@@ -71,7 +71,7 @@ fn erasure_reaches_recycled_segments() {
     let is_recycled = |path: &PathBuf| !path.starts_with(archive_dir(&cluster.nodes[0]));
     assert!(find_text(&data_dir, "secret").iter().any(is_recycled));
 
-    tercet(&cluster, "topic erase orders --all --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders --all --yes").expect_erased();
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
     wait_until_erased(&cluster);
@@ -96,7 +96,7 @@ fn late_dead_letter_leaves_no_bytes() {
     let mut slow =
         super::archive::client(&cluster).consumer("slow", tercet::StartAt::Earliest, "orders").unwrap();
     slow.begin(LIMIT).unwrap().unwrap();
-    tercet(&cluster, "topic erase orders --all --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders --all --yes").expect_erased();
     cluster.wait_deleted(order);
     let data_dir = &cluster.nodes[0].data_dir;
     wait_for("no copy", || find_text(data_dir, "secret").is_empty().then_some(()));
@@ -278,12 +278,51 @@ fn stopped_rule_frees_full_disks() {
     free_full_disks(&[80; 3], "topic keep orders --stop --yes");
 }
 
+/// Fills the disks of a cluster without retention or rules. Then it sets a retention, as the playbook says.
+fn free_default_log(event_bytes: usize) {
+    require(&["mount"]);
+    let mut disks = SmallDisks::default();
+    let mut cluster = TestCluster::start_on(3, |dir| disks.mount(dir, 64));
+    if disks.is_refused {
+        return skip(Skip::NotPermitted, "can't mount a tmpfs");
+    }
+    let input = cluster.path("input");
+    let line = "x".repeat(event_bytes) + "\n";
+    fs::write(&input, line.repeat((4 << 20) / line.len())).expect("space for the input");
+    while !tercet(&cluster, "status").stderr.contains("the cluster accepts no events: disk full") {
+        tercet(&cluster, &format!("publish --topic orders --timeout 3s --input {}", input.display()));
+    }
+    for node in &mut cluster.nodes {
+        node.kill();
+        node.configure(|settings| {
+            settings.log.retention_bytes = Some(8 << 20);
+            settings.log.retention_slack_bytes = Some(0);
+        });
+        node.start();
+    }
+    cluster.publish("after\n");
+    wait_for("free space on all nodes", || {
+        cluster.status().iter().all(|row| row["storage"] == "ok").then_some(())
+    });
+}
+
+#[test]
+fn retention_frees_the_disks_of_the_default_log() {
+    free_default_log(500);
+}
+
 mod deep {
     use std::time::Duration;
 
     use super::{
-        TestCluster, find_text, free_full_disks, keep_one_second, publish_order, tercet, wait_until_erased,
+        TestCluster, find_text, free_default_log, free_full_disks, keep_one_second, publish_order, tercet,
+        wait_until_erased,
     };
+
+    #[test]
+    fn retention_frees_disks_full_of_small_events() {
+        free_default_log(16);
+    }
 
     #[test]
     fn shorter_rule_frees_full_disks() {
@@ -314,7 +353,7 @@ mod deep {
 
         // The second node's segment has ended after the log's new start.
         tercet(&cluster, "member remove --node 3").expect_code(0);
-        tercet(&cluster, "topic erase orders --all --yes").expect_code(0);
+        tercet(&cluster, "topic erase orders --all --yes").expect_erased();
         wait_until_erased(&cluster);
         assert!(cluster.nodes[..2].iter().all(|node| find_text(&node.data_dir, "secret").is_empty()));
     }

@@ -104,7 +104,7 @@ fn marks_of_release_0_5_count_once() {
 fn copied_rules_are_ignored_on_a_node() {
     let mut cluster = start_with_orders(&["ada", "bob"]);
     let other = start_with_orders(&["ada", "bob"]);
-    tercet(&other, "topic erase orders.new --key ada --yes").expect_code(0);
+    tercet(&other, "topic erase orders.new --key ada --yes").expect_erased();
     let input = back_up(&cluster);
     cluster.nodes[0].stop();
     let data_dir = cluster.nodes[0].data_dir.to_str().unwrap();

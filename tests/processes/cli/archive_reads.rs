@@ -346,7 +346,7 @@ fn readers_continue_between_losses() {
     assert_eq!(list_orders(&read(&cluster, mailer).expect_code(0)), orders[4..]);
 
     let erase = "topic erase orders.new --key first-key --json";
-    assert_eq!(tercet(&cluster, &format!("{erase} --yes")).expect_code(0).json()["events"], 1);
+    assert_eq!(tercet(&cluster, &format!("{erase} --yes")).expect_erased().json()["events"], 1);
     wait_for("the last copy", || (tercet(&cluster, erase).json()["is_gone"] == true).then_some(()));
     assert_eq!(read(&cluster, "--topic orders.* --from 1").text(), "");
 }
@@ -367,7 +367,7 @@ fn read_of_all_topics_ends_after_erased_events() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep * --forever").expect_code(0);
     let orders = archive_orders(&cluster, &["ada"]);
-    tercet(&cluster, "topic erase prices --all --yes").expect_code(0);
+    tercet(&cluster, "topic erase prices --all --yes").expect_erased();
     assert_eq!(list_orders(&read(&cluster, "").expect_code(0)), orders);
 }
 
@@ -448,7 +448,7 @@ fn attempts_of_an_erased_event_give_up_no_other() {
         }
         failing.flush().unwrap();
         drop(failing);
-        tercet(&cluster, "topic erase orders.new --key poison --yes").expect_code(0);
+        tercet(&cluster, "topic erase orders.new --key poison --yes").expect_erased();
         assert_eq!(open(count).begin(LIMIT).unwrap().unwrap().0.body, b"order of good");
     }
 }
@@ -532,14 +532,15 @@ fn time_window_fails_if_a_clock_went_back() {
     // The step is in a checkpoint by now.
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
-    assert_errors_of_clock(&cluster, &before, &within);
+    assert_errors_of_clock(&cluster, &before, &within, true);
 }
 
-/// `within` is a time that a wrong clock had passed earlier. `before` is from before that clock.
-pub fn assert_errors_of_clock(cluster: &TestCluster, before: &str, within: &str) {
+/// `within` is a time that a wrong clock had passed earlier. `before` is from before that clock. `is_future`: the cluster knows that the
+/// wrong time has still not come.
+pub fn assert_errors_of_clock(cluster: &TestCluster, before: &str, within: &str, is_future: bool) {
     for (window, fails) in [
         (format!("--from {before} --until-end"), false),
-        (format!("--from {within} --until-end"), true),
+        (format!("--from {within} --until-end"), !is_future),
         (format!("--from earliest --until-time {before}"), false),
         (format!("--from earliest --until-time {within}"), true),
     ] {
@@ -576,6 +577,6 @@ fn id_is_compared_with_its_archived_event() {
     cluster.wait_deleted(3);
     assert!(!publish(300).expect_code(0).stderr.contains("cannot compare"));
     publish(400).expect_code(2);
-    tercet(&cluster, "topic erase orders --offset 1 --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders --offset 1 --yes").expect_erased();
     publish(400).expect_code(2);
 }

@@ -1,9 +1,11 @@
 //! Restores beside the rules and erasures of the archive.
 
 use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
 
 use tercet::entry::{FOREVER_NS, KEEP_RULES_MAX};
 use tercet::protocol::archive::ArchiveChange;
+use tercet::{Due, Event};
 
 use super::archive::keep_briefly;
 use super::archive_backups::{
@@ -13,21 +15,23 @@ use super::archive_upgrades::{start_old_data, unpack_node};
 use crate::cluster::{TestCluster, copy_dir, wait_for};
 
 #[test]
-fn row_from_before_its_erasure_is_not_gone() {
+fn restore_brings_back_no_erased_row_or_timer() {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    let due = SystemTime::now() + Duration::from_secs(3);
+    for name in ["ada", "bob"] {
+        publisher.publish_later(Event::new("users", name), Due::at(due).named(name)).unwrap();
+    }
     let point = client(&cluster).table("users").unwrap().put("ada", "secret").unwrap().to_string();
     tercet(&cluster, "topic erase users --key ada --yes").expect_code(0);
     let backup = back_up(&cluster);
-    restore(&mut cluster, &backup, &["--until", &point])
-        .expect_code(0)
-        .expect_note("repeat the later erasures");
+    restore(&mut cluster, &backup, &["--until", &point]).expect_code(0);
+    // Both timers are due when the node starts.
+    std::thread::sleep(due.duration_since(SystemTime::now()).unwrap_or_default());
     cluster.nodes[0].start();
-    let has_row = |flags: &str| {
-        let erased = tercet(&cluster, &format!("topic erase users --key ada{flags}")).expect_code(0);
-        erased.text().contains("rows or timers still have their data")
-    };
-    assert_eq!(["", " --yes", ""].map(has_row), [true, false, false]);
     assert!(client(&cluster).table("users").unwrap().get("ada").unwrap().is_none());
+    wait_for("the leader's deletes", || client(&cluster).tables().ok()?.is_empty().then_some(()));
+    assert_eq!(read(&cluster, "users").replace('\n', ""), "bob");
 }
 
 #[test]
@@ -39,7 +43,7 @@ fn restore_shows_and_undoes_later_rules() {
     publish(&client(&cluster), "orders", &["ada", "bob"]);
     publish(&client(&cluster), "fills", &["cyd", "dan"]);
     tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
-    tercet(&cluster, "topic erase fills --key dan --yes").expect_code(0);
+    tercet(&cluster, "topic erase fills --key dan --yes").expect_erased();
     let backup = back_up(&cluster);
     cluster.nodes[0].configure(keep_briefly);
 
@@ -82,7 +86,7 @@ fn restore_names_the_changes_that_it_undoes() {
             &restored,
             &[
                 "the rules for 'audit', 'fills' have changed, and events were erased",
-                "rows and timers are those of the point",
+                "deletes the erased rows again",
             ],
         );
     }

@@ -64,7 +64,12 @@ fn rule_without_a_history_serves_mixed_readers() {
 fn time_window_fails_at_a_stored_clock_step() {
     for name in ["clock-step-c8fbfd8f", "clock-step-69504cb5"] {
         let cluster = start_old_data(name, keep_briefly);
-        assert_errors_of_clock(&cluster, &read_time(&cluster, "before"), &read_time(&cluster, "within"));
+        assert_errors_of_clock(
+            &cluster,
+            &read_time(&cluster, "before"),
+            &read_time(&cluster, "within"),
+            false,
+        );
     }
 }
 

@@ -136,7 +136,7 @@ fn unreachable_cluster_exits_with_code_3() {
     let dead = unused_address();
     let publish = ["publish", "--servers", &dead, "--topic", "t", "--timeout", "300ms", "--producer", "p"];
     run_with(&publish, b"a\n").expect_code(3).expect_line("reachable");
-    run(&["subscribe", "--servers", &dead, "--until-end"]).expect_code(3).expect_line("reachable");
+    run(&["subscribe", "--servers", &dead, "--until-end"]).expect_code(3).expect_note("no node reachable");
     let transfer = ["transfer", "--servers", &dead, "--to", "2", "--timeout", "300ms"];
     run(&transfer).expect_code(3).expect_line("reachable");
     let status = run(&["status", "--servers", &dead, "--json"]).expect_code(3).expect_line("none of 1 nodes");

@@ -150,7 +150,7 @@ fn erasure_and_prune_need_little_free_space() {
     tercet(&cluster, "topic keep noise --for 30d --yes").expect_code(0);
     assert_eq!(update(&cluster, &backup)["previous_backups"].as_array().unwrap().len(), 1);
     let before = measure();
-    tercet(&cluster, "topic erase noise --key fourth --yes").expect_code(0);
+    tercet(&cluster, "topic erase noise --key fourth --yes").expect_erased();
     let prune = format!("backup --prune --update {}", backup.display());
     let peak = std::thread::scope(|scope| {
         let updating = scope.spawn(|| tercet(&cluster, &prune).expect_code(0));

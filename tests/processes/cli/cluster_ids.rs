@@ -66,6 +66,26 @@ fn saved_position_is_refused_by_a_new_cluster() {
     assert_matches!(error, Error::BeyondEnd { last_offset: 30, .. });
 }
 
+#[test]
+fn saved_position_works_up_to_the_end_of_a_backup() {
+    let mut nodes = TestCluster::start(1);
+    let cluster = Cluster::new(&nodes.servers()).unwrap().with_timeout(LIMIT);
+    let saved = read_events(&cluster, 2).position();
+    for (name, lines) in [("first", "lost\n"), ("second", "lost too\n")] {
+        let backup = nodes.path(name).display().to_string();
+        run(&["backup", "--servers", &nodes.servers(), "--output", &backup]).expect_code(0);
+        nodes.publish(lines);
+        nodes.restore(&backup);
+    }
+    nodes.publish("new\n");
+    let read_from = |offset| {
+        let mut subscriber = cluster.subscribe(StartAt::Position(Position { offset, ..saved }), "")?;
+        Ok(subscriber.next(LIMIT)?.expect("an event").body.to_vec())
+    };
+    assert_eq!(read_from(2), Ok(b"of the first cluster".to_vec()));
+    assert_matches!(read_from(4), Err(Error::WrongPosition { .. }));
+}
+
 fn assert_refused(servers: &str, version: u64) {
     let cluster = Cluster::new(servers).expect("a valid list").with_timeout(LIMIT);
     let mut table = cluster.table("t").expect("a valid name");

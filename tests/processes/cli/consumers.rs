@@ -72,7 +72,7 @@ fn consumer_continues_where_its_output_ended() {
     assert_eq!(none, json!({ "consumers": [] }));
 
     command("subscribe --consumer other --topic other.dead-letter --until-end")
-        .expect_code(0)
+        .expect_code(2)
         .expect_line("consumer 'other' doesn't receive its own dead letters; use another name");
 }
 

@@ -12,7 +12,7 @@ use tercet::protocol::erased::Erased;
 use tercet::{Cluster, Due, Event, Reject, StartAt};
 
 use super::archive::{client, has_text, keep_briefly, publish_orders, tercet};
-use super::archive_backups::back_up;
+use super::archive_backups::{back_up, restart_with};
 use super::consumers::{reject, reject_as};
 use crate::cluster::{LIMIT, TestCluster, run, run_with, spawn, wait_for};
 
@@ -35,7 +35,7 @@ pub(super) fn spread_mark(cluster: &TestCluster) {
 
 pub(super) fn erase_mark(cluster: &TestCluster) {
     for topic in ["orders", "users"] {
-        tercet(cluster, &format!("topic erase {topic} --key ada --yes")).expect_code(0);
+        tercet(cluster, &format!("topic erase {topic} --key ada --yes")).expect_erased();
     }
 }
 
@@ -54,7 +54,7 @@ fn is_readable(cluster: &TestCluster, text: &str) -> bool {
 }
 
 fn erase_as_json(cluster: &TestCluster, arguments: &str) -> Value {
-    tercet(cluster, &format!("topic erase {arguments} --json")).expect_code(0).json()
+    tercet(cluster, &format!("topic erase {arguments} --json")).expect_erased().json()
 }
 
 /// Publishes events meanwhile, because a trim needs later ones.
@@ -142,6 +142,51 @@ fn gone_text_is_in_no_file() {
 }
 
 #[test]
+fn advice_removes_the_bytes_from_the_default_log() {
+    let mut cluster = TestCluster::start(1);
+    spread_mark(&cluster);
+    tercet(&cluster, "topic erase orders --key ada --yes")
+        .expect_code(7)
+        .expect_note("run `tercet topic keep '*' --forever`, then set log.retention_age");
+    tercet(&cluster, "topic erase users --key ada --yes").expect_code(7);
+    let has_finding = |cluster: &TestCluster| tercet(cluster, "status").text().contains("erased events stay");
+    wait_for("a finding", || has_finding(&cluster).then_some(()));
+
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    restart_with(&mut cluster, keep_briefly);
+    wait_gone(&cluster, "orders --key ada");
+    wait_gone(&cluster, "users --key ada");
+    assert!(!has_text(&cluster.nodes[0].data_dir, MARK) && is_readable(&cluster, "other"));
+    assert!(!has_finding(&cluster));
+}
+
+#[test]
+fn stopped_mirror_gets_the_deletes_of_erased_rows() {
+    let cluster = TestCluster::start(1);
+    let mut users = client(&cluster).table("users").unwrap();
+    let read_changes = || {
+        let events = tercet(&cluster, "subscribe --consumer mirror --topic users --until-end --json");
+        Vec::from_iter(
+            events.expect_code(0).json_lines().iter().map(|it| it["attributes"][1][1]["text"].clone()),
+        )
+    };
+    users.put("ada", MARK).and_then(|_| users.put("bob", MARK)).unwrap();
+    assert_eq!(read_changes(), ["put users"; 2]);
+    users.delete("ada").unwrap();
+    for key in ["ada", "bob"] {
+        erase_as_json(&cluster, &format!("users --key {key} --yes"));
+    }
+    assert_eq!(read_changes(), ["delete users"; 2]);
+
+    let attributes = [("key", &b"cyd"[..]), ("tercet.row", b"delete users"), ("email", MARK.as_bytes())];
+    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    publisher.publish(Event::new("users", MARK).with_attributes(&attributes[..2])).unwrap();
+    publisher.publish(Event::new("users", "").with_attributes(&attributes)).unwrap();
+    erase_as_json(&cluster, "users --key cyd --yes");
+    assert!(read_changes().is_empty(), "a delete with further data is hidden");
+}
+
+#[test]
 fn node_that_is_down_gives_exit_code_3() {
     let mut cluster = TestCluster::start(3);
     spread_mark(&cluster);
@@ -181,7 +226,7 @@ fn late_dead_letter_is_blank() {
     publish_orders(&cluster, &["ada"]);
     let mut payer = client(&cluster).consumer("payer", StartAt::Earliest, "orders.*").unwrap();
     payer.begin(LIMIT).unwrap().unwrap();
-    tercet(&cluster, "topic erase orders.new --key ada --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders.new --key ada --yes").expect_erased();
     payer.fail(Reject::new("cannot pay the order of ada")).and_then(|()| payer.flush()).unwrap();
     drop(payer);
     assert_eq!(tercet(&cluster, "consumer retry payer --json").expect_code(0).json()["published"], 0);
@@ -303,6 +348,8 @@ fn state_of_a_shared_consumer_loses_all_rows_of_the_key() {
     let waker = consumer.waker();
     let handled = consumer.run(|_, outputs| {
         waker.wake()?;
+        outputs.put("totals", "ada|USD", MARK)?;
+        outputs.delete("totals", "ada|USD")?;
         Ok(outputs.put("totals", "ada|EUR", MARK)?)
     });
     handled.unwrap();
@@ -310,7 +357,7 @@ fn state_of_a_shared_consumer_loses_all_rows_of_the_key() {
     tercet(&cluster, "topic erase totals --key ada").expect_code(2).expect_line("'ada|EUR'");
     erase_as_json(&cluster, "totals --key ada --yes");
     assert!(nodes.table("totals").unwrap().get("ada|EUR").unwrap().is_none());
-    assert!(!tercet(&cluster, "subscribe --until-end --json").text().contains("ada|EUR"));
+    assert!(!tercet(&cluster, "subscribe --until-end --json").text().contains(MARK));
 }
 
 #[test]
@@ -336,7 +383,7 @@ fn row_is_erased_or_later_than_the_erasure() {
         let erasing = spawn(&Vec::from_iter(erase.split(' ')));
         std::thread::sleep(Duration::from_millis(delay_ms));
         let offset = users.put(&key, "new").unwrap();
-        let erased = erasing.wait().expect_code(0).json();
+        let erased = erasing.wait().expect_erased().json();
         let is_later = erased["before_offset"].as_u64() <= Some(offset);
         assert_eq!(users.get(&key).unwrap().is_some(), is_later, "{erased}");
     }
@@ -378,7 +425,7 @@ fn erased_events_stay_duplicates() {
 
     let advice = "use new ids and new sequences";
     tercet(&cluster, "topic erase t --all").expect_code(2).expect_line(advice);
-    tercet(&cluster, "topic erase t --all --yes").expect_code(0).expect_line(advice);
+    tercet(&cluster, "topic erase t --all --yes").expect_erased().expect_note(advice);
     assert_eq!(count_duplicates("first", 1), 1, "a retry must not undo the erasure");
     assert_eq!(count_duplicates("second", 1), 1, "the id is still known");
     assert_eq!(count_duplicates("third", 2), 0);

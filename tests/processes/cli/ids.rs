@@ -212,10 +212,7 @@ fn new_line_with_a_used_sequence_is_reported() {
 
 #[test]
 fn file_with_forgotten_ids_can_be_repeated() {
-    let cluster = TestCluster::start_with(1, |settings| {
-        settings.producers.max = 100;
-        settings.producers.names_max = 100;
-    });
+    let cluster = TestCluster::start(1);
     let lines: String = (0..1000).map(|line| format!("{{\"id\":{}}}\n", line / 2)).collect();
     let arguments = [
         "publish",
@@ -229,8 +226,8 @@ fn file_with_forgotten_ids_can_be_repeated() {
         "p",
         "--json",
     ];
-    // If a slow node makes the command send again, the forgotten ids don't count as duplicates. So the log decides.
     run_with(&arguments, lines.as_bytes()).expect_code(0);
+    cluster.forget_ids("t");
     assert_eq!(run_with(&arguments, lines.as_bytes()).expect_code(0).json()["duplicates"], 1000);
     cluster.assert_events(lines.split_inclusive('\n').step_by(2).collect::<String>().as_bytes());
 }
@@ -243,47 +240,78 @@ fn count_duplicates(cluster: &TestCluster, ids: impl IntoIterator<Item = u64>) -
     publish_lines(cluster, &numbered(ids)).expect_code(0).json()["duplicates"].as_u64().expect("a number")
 }
 
-fn start_with_limit(max: u32) -> TestCluster {
-    TestCluster::start_with(1, |settings| {
-        settings.producers.max = 100;
-        settings.producers.names_max = max;
-    })
+fn run_ids(cluster: &TestCluster, options: &str) -> CommandOutput {
+    run(&Vec::from_iter(format!("ids --servers {} {options}", cluster.servers()).split_whitespace()))
 }
 
 #[test]
-fn last_ids_are_remembered_after_an_import() {
-    let cluster = start_with_limit(1000);
-    assert_eq!(count_duplicates(&cluster, 10_000..13_000), 0);
-    assert_eq!(count_duplicates(&cluster, 0..1000), 0);
-    assert_eq!(count_duplicates(&cluster, [0]), 1);
-    // An import into another topic takes none of them.
-    let import = ["publish", "--servers", &cluster.servers(), "--topic", "other", "--id", "id"];
-    run_with(&import, numbered(20_000..23_000).as_bytes()).expect_code(0);
-    assert_eq!(count_duplicates(&cluster, 0..1000), 1000);
-}
-
-#[test]
-fn limit_of_ids_can_be_changed() {
-    let mut cluster = start_with_limit(100);
-    let ids = |cluster: &TestCluster, more: &[&str]| {
-        let shown =
-            run(&[&["ids", "--json", "--servers", &cluster.servers()], more].concat()).expect_code(0).json();
-        [&shown["ids"], &shown["ids_max"]].map(|number| number.as_u64().expect("a number"))
-    };
-    assert_eq!(count_duplicates(&cluster, 0..50), 0);
-    assert_eq!(ids(&cluster, &[]), [50, 100]);
-    assert_eq!(ids(&cluster, &["--max", "2000"]), [50, 2000]);
-    assert_eq!(count_duplicates(&cluster, 0..2000), 50);
+fn large_import_can_be_repeated() {
+    let mut cluster = TestCluster::start(1);
+    assert_eq!(count_duplicates(&cluster, 0..110_000), 0);
     cluster.kill_and_restart();
-    let backup = cluster.path("backup").to_string_lossy().into_owned();
-    run(&["backup", "--servers", &cluster.servers(), "--output", &backup]).expect_code(0);
-    cluster.restore(&backup);
-    assert_eq!(count_duplicates(&cluster, 0..2000), 2000);
-    assert_eq!(ids(&cluster, &[]), [2000, 2000]);
-    ids(&cluster, &["--max", "1000"]);
-    assert_eq!([count_duplicates(&cluster, 2000..3000), count_duplicates(&cluster, 2000..3000)], [0, 1000]);
-    assert!(ids(&cluster, &[])[0] <= 2000);
-    run(&["ids", "--max", "1000001", "--servers", &cluster.servers()]).expect_code(2);
+    assert_eq!(count_duplicates(&cluster, 0..110_000), 110_000);
+    run_ids(&cluster, "--max 1000").expect_code(2).expect_line("--topic");
+}
+
+#[test]
+fn only_large_topics_are_refused_near_the_total() {
+    let cluster = TestCluster::start(1);
+    run_ids(&cluster, "--total 40000").expect_code(0);
+    let mut publisher =
+        client(&cluster).with_timeout(Duration::from_secs(1)).anonymous_publisher().expect("a leader");
+    assert_eq!(count_duplicates(&cluster, 0..38_000), 0);
+    let error = try_publish(&mut publisher, "t", "new").expect_err("no space").to_string();
+    assert!(error.contains("the topic 't' has 38000 ids") && error.contains("can last at most"), "{error}");
+    assert!(error.contains("To give it more memory, run `tercet ids --total 80000`"), "{error}");
+    let mut other = client(&cluster).anonymous_publisher().expect("a leader");
+    assert_eq!(publish(&mut other, "payments", "1"), (38_001, false));
+
+    let advice =
+        error.split("`tercet ids ").nth(2).and_then(|rest| rest.split('`').next()).expect("a command");
+    run_ids(&cluster, &advice.replace('\'', "")).expect_code(0);
+    wait_for("space", || publisher.flush().ok());
+    assert_eq!(publish(&mut other, "payments", "1"), (38_001, true));
+}
+
+#[test]
+fn upgrade_keeps_the_limit_of_a_busy_topic() {
+    let mut cluster = TestCluster::start_with(1, |settings| {
+        settings.producers.max = 100;
+        settings.producers.names_max = 100;
+        settings.cluster_version_max = 10;
+    });
+    assert_eq!([count_duplicates(&cluster, 0..300), count_duplicates(&cluster, 200..300)], [0, 100]);
+    publish(&mut client(&cluster).anonymous_publisher().expect("a leader"), "quiet", "1");
+    super::archive_backups::restart_with(&mut cluster, |settings| settings.cluster_version_max = 11);
+    let rules = wait_for("a rule", || {
+        Some(run_ids(&cluster, "--json").expect_code(0).json()["rules"].take())
+            .filter(|rules| rules[0].is_object())
+    });
+    assert_eq!(rules, serde_json::json!([{ "pattern": "t", "for_ms": 0, "ids": 100, "ids_max": 100 }]));
+    assert_eq!([count_duplicates(&cluster, 300..600), count_duplicates(&cluster, 500..600)], [0, 100]);
+    run_ids(&cluster, "--topic t --remove").expect_code(0);
+    assert_eq!([count_duplicates(&cluster, 600..900), count_duplicates(&cluster, 600..900)], [0, 300]);
+}
+
+#[test]
+fn copy_has_both_events_of_an_id() {
+    let cluster = TestCluster::start(1);
+    count_duplicates(&cluster, [1]);
+    cluster.forget_ids("t");
+    assert_eq!(count_duplicates(&cluster, [1]), 0);
+    let servers = cluster.servers();
+    let read = |topic| {
+        run(&["subscribe", "--until-end", "--json", "--topic", topic, "--servers", &servers]).expect_code(0)
+    };
+    for (topic, options, count, attribute) in
+        [("copy", &[][..], 2, "copied.id"), ("once", &["--keep-ids"], 1, "tercet.id")]
+    {
+        let arguments = ["publish", "--input-format", "json", "--topic", topic, "--servers", &servers];
+        run_with(&[&arguments, options].concat(), read("t").text().as_bytes()).expect_code(0);
+        let names =
+            Vec::from_iter(read(topic).json_lines().iter().map(|event| event["attributes"][0][0].clone()));
+        assert_eq!(names, vec![attribute; count]);
+    }
 }
 
 #[test]
@@ -298,8 +326,7 @@ fn used_sequence_is_reported_without_the_log() {
     publish("{\"id\":1,\"cents\":5}\n").expect_code(2).expect_line("with --keep-first");
     publish("{\"id\":2,\"cents\":5}\n").expect_code(2).expect_line("line 1 is not the event");
     // The id is forgotten, but its line is still not stored.
-    run(&["ids", "--max", "1", "--servers", &servers]).expect_code(0);
-    count_duplicates(&cluster, 10..20);
+    cluster.forget_ids("t");
     publish("{\"id\":1,\"cents\":5}\n").expect_code(2).expect_line("id '1' belongs to another event");
     publish("{\"id\":2,\"cents\":5}\n").expect_code(2).expect_line("line 1 is not the event");
 }
@@ -398,7 +425,7 @@ fn full_rule_refuses_only_its_new_ids() {
     );
     let shown = ids("").expect_code(0).text();
     let rows = Vec::from_iter(shown.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ")));
-    assert_eq!(rows[1..4], ["pay.* 2 2 7d (rule)", "t 1 100000 1h", "ids in the table: 3 of 4000000"]);
+    assert_eq!(rows[1..4], ["pay.* 2 2 7d (rule)", "t 1 3999998 1h", "ids in the table: 3 of 4000000"]);
     wait_for("a finding", || {
         run(&["status", "--servers", &servers]).text().contains("use 100 % of their space").then_some(())
     });
@@ -408,27 +435,6 @@ fn full_rule_refuses_only_its_new_ids() {
     wait_for("space", || refused.flush().ok());
     ids("--topic pay.* --remove").expect_code(0);
     ids("--topic pay.* --remove").expect_code(2).expect_line("has no rule");
-}
-
-#[test]
-fn killed_caller_can_repeat_its_window() {
-    let cluster = start_with_limit(1000);
-    // Nothing deletes this producer, as after a crash.
-    let mut killed = client(&cluster).anonymous_publisher().expect("a leader");
-    let send = |publisher: &mut Publisher, ids: std::ops::Range<u32>| {
-        for id in ids.map(|id| id.to_string()) {
-            publisher
-                .send(Event::new("t", &id).with_attributes(&[("tercet.id", id.as_bytes())]))
-                .expect("a leader");
-        }
-        publisher.flush().expect("a leader");
-    };
-    send(&mut killed, 0..500);
-    std::thread::sleep(Duration::from_secs(1));
-    let mut other = client(&cluster).anonymous_publisher().expect("a leader");
-    send(&mut other, 1000..21_000);
-    send(&mut other, 0..500);
-    assert_eq!(client(&cluster).last_offset().expect("a leader"), Some(20_500));
 }
 
 #[test]
@@ -450,7 +456,7 @@ fn refused_event_leaves_a_shared_publisher_usable() {
 
 #[test]
 fn refusal_outlasts_its_id() {
-    let cluster = start_with_limit(100);
+    let cluster = TestCluster::start(1);
     let servers = cluster.servers();
     let publish = |first: &str, lines: &str| {
         let arguments = ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--producer", "p"];
@@ -460,6 +466,6 @@ fn refusal_outlasts_its_id() {
     publish("1", first).expect_line("line 3: id '0'");
     // These duplicates make the cluster forget the producer's first offsets.
     publish("4", &(numbered((2..200).map(|line| line / 2)) + "{\"id\":99,\"cents\":5}\n"));
-    count_duplicates(&cluster, 1000..1500);
+    cluster.forget_ids("t");
     publish("1", first).expect_line("line 3: id '0'");
 }

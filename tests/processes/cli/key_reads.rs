@@ -95,9 +95,9 @@ fn filters_move_into_the_archive() {
     fs::remove_dir_all(cluster.nodes[0].data_dir.join("group-0/keys")).unwrap();
     cluster.nodes[0].start();
     wait_for("new filters", || (count_archived(&cluster) <= 24).then_some(()));
-    tercet(&cluster, "topic erase orders --key wanted --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders --key wanted --yes").expect_erased();
     assert_eq!(read_wanted(&cluster, ""), [0; 0]);
-    tercet(&cluster, "topic erase orders --all --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders --all --yes").expect_erased();
     wait_for_filters(&cluster, "archive", 0);
 }
 

@@ -52,5 +52,6 @@ mod tables;
 mod takeover;
 mod time;
 mod time_windows;
+mod topic_changes;
 mod topics;
 mod web;

@@ -371,6 +371,11 @@ fn permissions_are_explained_and_taken_away() {
     publish("invoices.new", &["--producer", "usgs"])
         .expect_code(1)
         .expect_line("may not use the producer 'usgs'");
+    use_certificate(Some(dir.path().join("admin.pem")));
+    publish("orders.new", &["--producer", "usgs"]).expect_code(0);
+    use_certificate(Some(dir.path().join("billing.pem")));
+    let listed = run(&["producer", "list", "--servers", &server]).expect_code(0).text();
+    assert!(listed.contains("\nold ") && !listed.contains("usgs"), "{listed}");
     run(&["producer", "delete", "old", "--servers", &server]).expect_code(0);
     let log = cluster.nodes[0].wait_log("deletion of producer");
     assert!(log.contains("deletion of producer 'old' from 127.0.0.1:"), "{log}");

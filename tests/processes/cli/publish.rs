@@ -366,9 +366,9 @@ fn nothing_after_a_bad_event_is_published() {
     let publish = ["publish", "--input-format", "json", "--servers", &cluster.servers()];
     let good = r#"{"topic":"t","body":"a"}"#;
     for (bad, reason) in [
-        ("{", "line 2 is no event in JSON"),
+        ("{", "line 2 is no valid event"),
         (r#"{"topic":"t","bodi":"a"}"#, "unknown field `bodi`"),
-        (r#"{"topic":"a b","body":"a"}"#, "line 2 is no event in JSON: bad topic"),
+        (r#"{"topic":"a b","body":"a"}"#, "line 2 is no valid event: bad topic"),
     ] {
         let ended = run_with(&publish, format!("{good}\n{bad}\n{good}\n").as_bytes());
         let ended = ended.expect_code(2).expect_line(reason);

@@ -164,7 +164,7 @@ fn full_letter_still_shows_its_row() {
 fn export_brings_no_erased_event_back() {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada", "eve", "bob"]);
-    tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders.new --key eve --yes").expect_erased();
     let mut list_offsets = |options: &[&str]| {
         let exported = export(&mut cluster, &[&["--from", "3"], options].concat());
         Vec::from_iter(exported.json_lines().iter().map(|event| event["offset"].clone()))
@@ -178,7 +178,7 @@ fn export_brings_no_erased_event_back() {
 fn export_with_changed_entry(change: fn(&mut [u8]), code: i32) {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada", "eve", "changed"]);
-    tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders.new --key eve --yes").expect_erased();
     cluster.nodes[0].stop();
     let data_dir = &cluster.nodes[0].data_dir;
     for file in std::fs::read_dir(data_dir.join("group-0")).expect("a log").flatten() {
@@ -303,7 +303,7 @@ fn copy_of_a_transaction_gets_a_warning() {
 fn copy_refuses_other_outputs_with_one_id() {
     let cluster = TestCluster::start(1);
     let output = |body| json!({ "offset": 2, "topic": "t", "body": body, "attributes": [["tercet.id", { "text": "1" }]] });
-    let copy = ["publish", "--input-format", "json", "--servers", &cluster.servers()];
+    let copy = ["publish", "--input-format", "json", "--keep-ids", "--servers", &cluster.servers()];
     let lines = format!("{}\n{}\n", output("pay 5"), output("pay 6"));
     crate::cluster::run_with(&copy, lines.as_bytes())
         .expect_code(2)
@@ -322,7 +322,7 @@ fn erasure_covers_the_retried_row_of_a_timer() {
     reject(&client(&cluster), "tercet.later.pay", 1);
     tercet(&cluster, "consumer retry scores").expect_code(0);
     tercet(&cluster, "timer cancel pay ada").expect_code(0);
-    tercet(&cluster, "topic erase pay --key ada --yes").expect_code(0);
+    tercet(&cluster, "topic erase pay --key ada --yes").expect_erased();
     let mut left = export(&mut cluster, &["--skip-erased"]).json_lines();
     left.retain(|event| event["topic"] != "tercet.retry.scores");
     assert_eq!(left, [] as [serde_json::Value; 0]);

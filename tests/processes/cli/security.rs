@@ -158,7 +158,7 @@ fn refused_certificates_are_explained() {
     use_certificate(Some(files.path().join("probe.pem")));
     run(&["status", "--servers", &server]).expect_code(0);
     run(&["member", "list", "--servers", &server]).expect_code(0);
-    let refused = run(&["producer", "list", "--servers", &server]).expect_code(1);
+    let refused = run(&["ids", "--for", "2h", "--servers", &server]).expect_code(1);
     refused.expect_line("'probe' may not administer the cluster");
     // A node's file works too.
     use_certificate(Some(files.path().join("node-1.pem")));

@@ -87,7 +87,7 @@ fn node_of_another_cluster_is_named() {
     assert_eq!(files(&cluster.nodes[stray].data_dir), before);
     run(&["subscribe", "--until-end", "--servers", &cluster.server(stray)])
         .expect_code(3)
-        .expect_line("node 3 still waits for its cluster");
+        .expect_note("a new cluster starts when all its nodes have connected");
     let servers = members.clone();
     let client = cluster.server(stray);
     let add =

@@ -169,26 +169,19 @@ fn copied_row_keeps_its_expiry() {
 
 #[test]
 fn duplicate_cannot_add_a_due_time() {
-    let first = TestCluster::start(1);
-    let second = TestCluster::start(1);
+    let cluster = TestCluster::start(1);
     let line = b"{\"id\":17}\n";
     for (topic, options) in [("a", "--id id"), ("b", "--producer b")] {
-        let delay = format!("publish --topic {topic} --after 1h --name n {options}");
-        command(&first, &delay, line).expect_code(0);
-        command(&first, &delay, line).expect_code(0);
-        let row =
-            command(&first, &format!("subscribe --json --count 1 --topic tercet.later.{topic}"), b"").stdout;
-        let copy = format!("publish --input-format json --producer {topic}");
-        command(&second, &copy, &row).expect_code(0);
-        command(&second, &copy, &row).expect_code(0);
-        command(&second, &delay, line).expect_code(2).expect_line("rows and times, make another event");
+        command(&cluster, &format!("publish --topic {topic} --after 1h --name n {options}"), line)
+            .expect_code(0);
+        command(&cluster, &format!("publish --topic {topic} --after 1h --name n {options}"), line)
+            .expect_code(0);
     }
-    for (table, timed) in [("tercet.later.c", "c --after 1h"), ("d", "d --rows --key id --expire 1h")] {
-        command(&first, &format!("publish --id id --rows --key id --topic {table}"), line).expect_code(0);
-        command(&first, &format!("publish --id id --topic {timed}"), line)
-            .expect_code(2)
-            .expect_line("rows and times, make another event");
-    }
+    let put = "publish --id id --rows --key id --topic d";
+    command(&cluster, put, line).expect_code(0);
+    command(&cluster, &format!("{put} --expire 1h"), line)
+        .expect_code(2)
+        .expect_line("rows and times, make another event");
 }
 
 #[test]

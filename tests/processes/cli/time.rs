@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tercet::{Change, Due, Error, Event, StartAt};
 
+use super::archive_reads::format_now;
 use super::permissions;
 use super::tables::{client, printed, table};
 use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certificate, wait_for};
@@ -58,7 +59,7 @@ fn rows_expire_unless_they_are_put_again() {
     let mut next = || (watcher.next(LIMIT).expect("a node").expect("a change"), watcher.was_expiry());
     assert_eq!(next(), (Change::CaughtUp { offset: 3 }, false));
     let deleted = |offset| Change::Delete { key: b"short".to_vec(), offset };
-    for (time, offset) in [("--expire 1ms", 5), ("--expire-at 2001-01-01T00:00:00Z", 7)] {
+    for (time, offset) in [("--expire 1ms".to_owned(), 5), (format!("--expire-at {}", format_now()), 7)] {
         printed(&cluster, &format!("put quotes short 4 --if-absent {time}"));
         assert_matches!(next(), (Change::Put(row), false) if row.expiry.is_some());
         assert_eq!(next(), (deleted(offset), true));
@@ -161,9 +162,6 @@ fn timers_have_the_permissions_of_their_topic() {
         assert!(output.code != Some(0) && !output.text().contains("hidden"), "{words}");
         output.expect_line("may not");
     }
-    let put = command(&cluster, "table put tercet.later.secret k v --expire 0s", "");
-    let [warning, error] = Vec::from_iter(put.stderr.lines())[..] else { panic!("{}", put.stderr) };
-    assert!(put.code != Some(0) && warning.contains("only for timers") && error.contains("may not"));
     assert_eq!(list(&cluster), ["mine"]);
     assert!(read(&cluster, "t*").is_empty());
     command(&cluster, "timer cancel own mine", "").expect_code(0);
@@ -274,7 +272,9 @@ fn imported_timers_keep_their_order_and_keys() {
     assert_eq!(import("new --again --json", &by_time).json()["duplicates"], 0);
     assert_eq!(keys("new"), numbers);
     assert!(import("old --again", &by_name.join("\n")).stderr.contains("the timers are listed by name"));
-    assert!(import("other", r#"{"key": "k", "value": "v"}"#).stderr.contains("1 line has no `event`"));
+    command(&cluster, "table import --timers tercet.later.other", r#"{"key": "k", "value": "v"}"#)
+        .expect_code(2)
+        .expect_line("it has no `event`");
 }
 
 #[test]
@@ -324,17 +324,31 @@ fn import_counts_times_that_have_passed() {
 }
 
 #[test]
-fn direct_writes_to_timers_get_a_warning() {
+fn only_timers_are_written_to_their_table() {
     let cluster = TestCluster::start(1);
+    command(&cluster, "publish --topic due --after 1h --name k", "v").expect_code(0);
     for write in [
         "table put tercet.later.due k v",
         "table put tercet.later.due k v --expire 1h",
         "publish --topic tercet.later.due",
     ] {
-        let stderr = command(&cluster, write, "v").expect_code(0).stderr;
-        assert!(stderr.contains("'tercet.later.due' is only for timers"), "{write}: {stderr}");
+        command(&cluster, write, "v").expect_code(2).expect_line("'tercet.later.due' is only for timers");
     }
+    let copy = format!("{}\n", read(&cluster, "tercet.later.due")[0]);
+    command(&cluster, "publish --input-format json", copy).expect_code(2).expect_line("it sets a timer");
+    assert_eq!(read(&cluster, "tercet.later.due").len(), 1);
     assert_eq!(table(&cluster, "delete tercet.later.due k").expect_code(0).stderr, "");
+}
+
+#[test]
+fn expiry_that_leaves_no_row_is_refused() {
+    let cluster = TestCluster::start(1);
+    printed(&cluster, "put t k old");
+    table(&cluster, "put t k new --expire 0").expect_code(2).expect_line("give no expiry");
+    table(&cluster, "put t k new --expire-at @3600").expect_code(2).expect_line("it has passed");
+    assert_eq!(printed(&cluster, "list t"), "k\told\t1\n");
+    let mut rows = client(&cluster).table("t").expect("a name");
+    rows.put_expiring("k", "new", std::time::SystemTime::now()).expect("a time that has just passed");
 }
 
 #[test]

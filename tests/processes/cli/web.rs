@@ -342,7 +342,7 @@ fn mistakes_are_explained() {
         ("topic=t&sequence=1", b"1", 400, "a sequence needs a producer"),
         ("topic=t&producer=shop&sequence=0", b"1", 400, "use a number from 1"),
         ("topic=t*", b"1", 400, "bad topic 't*'"),
-        ("", b"text", 400, "line 1 is no event in JSON"),
+        ("", b"text", 400, "line 1 is no valid event"),
         (
             "topic=t&producer=shop&sequence=2",
             b"1",

@@ -164,11 +164,8 @@ fn retry_gets_the_first_result() {
 fn retry_of_a_conflict_is_no_success_after_forgotten_ids() {
     let (cluster, mut node) = Connection::start();
     let client = connect(&cluster);
-    client.set_ids_max(1).expect("a leader");
-    for id in ["a", "b", "c"] {
-        commit(&client, |write| write.send(plain().with_attributes(&[("tercet.id", id.as_bytes())])))
-            .expect("a leader");
-    }
+    commit(&client, |write| write.send(plain().with_attributes(&[("tercet.id", b"a")]))).expect("a leader");
+    cluster.forget_ids("*");
     let producer = &node.open("p");
     for first in [NOT_STORED, Ok((DuplicateId, 0))] {
         node.queue(producer, 1..=2, &[with_id(), put_k()], &[("k", 0)]);

@@ -97,7 +97,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: tercet, severity: warning }
             exp_annotations:
-              summary: In a busy topic without a rule, ids last only 2s
+              summary: In a busy topic, ids last only 2s
               playbook: docs/playbooks/ids-are-full.md
 
   - name: the tables of one node are almost full, and those of another have stopped

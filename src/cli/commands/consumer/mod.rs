@@ -67,7 +67,7 @@ pub struct ConsumerResetOptions {
     /// Where to continue: earliest, next, latest (only new events), an offset, a program's position, or a time
     #[arg(long, allow_hyphen_values = true, required_unless_present_any = ["topic", "state"])]
     pub to: Option<String>,
-    /// Its new topic, or a prefix that ends in *. Repeat it for up to 32. Its program must read at least these
+    /// Its new topic, or a prefix that ends in *. Repeat it for up to 32. The command says which events the consumer then skips
     #[arg(long)]
     pub topic: Vec<String>,
     /// The table with its new state, or '' for none

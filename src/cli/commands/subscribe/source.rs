@@ -25,7 +25,11 @@ pub enum Source {
 
 impl Source {
     /// Also returns the end of the read. Prints the warnings, and says so if `--from` has no effect, because the consumer is known.
-    pub fn open(options: &SubscribeOptions, cluster: &Cluster, from: ReadFrom) -> Result<(Self, End), Error> {
+    pub fn open(
+        options: &SubscribeOptions,
+        cluster: &Cluster,
+        from: ReadFrom,
+    ) -> Result<(Self, End), Failure> {
         let stored = options.consumer.as_ref().map(|name| cluster.find_binding(name)).transpose()?.flatten();
         // The leader would accept this as the first opening after an upgrade, and forget the state.
         if let Some((name, stored)) =
@@ -35,18 +39,19 @@ impl Source {
             let text = format!(
                 "consumer '{name}' has the state '{table}', which would lack the printed events; use --from instead of --consumer"
             );
-            return Err(Error::needs_choice(text));
+            return Err(Error::needs_choice(text).into());
         }
         let filters = match &options.topic[..] {
             [] => stored.as_ref().map_or("*", |stored| &stored.filter).split(' ').collect(),
             topics => Vec::from_iter(topics.iter().map(String::as_str)),
         };
-        let log_end = if options.until_end { LogEnd::OfNamedNode } else { LogEnd::Follow };
+        let log_end = if options.until_end { LogEnd::OfLeader } else { LogEnd::Follow };
         let until = Until { offset: options.until_offset, time: options.until_time, log_end };
         let attributes = &options.list_attributes();
         let read = Read { filters: &filters, attributes, from, until };
+        let advise = |error| advise_on_end(error, options.until_end);
         let Some(name) = &options.consumer else {
-            let Reading { mut subscriber, warnings, .. } = cluster.open_read(&read)?;
+            let Reading { mut subscriber, warnings, .. } = cluster.open_read(&read).map_err(advise)?;
             print_warnings(&warnings);
             // The read gets every event from this offset on. Above 1, earlier events may be missing.
             let first_complete = subscriber.position().offset.max(subscriber.passing().before.0);
@@ -62,9 +67,7 @@ impl Source {
             return Ok((Self::Subscriber(Box::new(subscriber)), end));
         };
 
-        let mut warnings = Vec::new();
-        let end = cluster.resolve_read_end(&until, &mut warnings)?;
-        print_warnings(&warnings);
+        let end = cluster.resolve_read_end(&until)?;
         let consumer = cluster.open_consumer(name, options.share, &read)?;
         if let Some(from) = options.from.as_ref().filter(|_| !consumer.is_new()) {
             let place = match consumer.position() {
@@ -131,6 +134,15 @@ impl Source {
             Self::Consumer(consumer) => consumer.last_offset(),
         }
     }
+}
+
+fn advise_on_end(error: Error, needs_end: bool) -> Failure {
+    let lacks_leader = needs_end && matches!(error, Error::NoLeader { .. });
+    let mut failure = Failure::from(error);
+    if lacks_leader {
+        failure.line += ". Only a leader knows the end of the log; to read what a node has, use --until-offset in place of --until-end";
+    }
+    failure
 }
 
 /// The user may want to copy a table, but the log lacks the rows whose events retention has deleted.

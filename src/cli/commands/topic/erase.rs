@@ -11,12 +11,12 @@ use tercet_core::base::text::shown;
 use tercet_core::base::units::{counted, days_text, size_text, utc_text};
 use tercet_core::entry::{ERASURES_TOPIC, Erasure, validate_topic};
 use tercet_core::protocol::erased::Erased;
-use tercet_ops::erase::{self, Found, Rows, Target};
+use tercet_ops::erase::{self, Found, Rows, TRIM_ADVICE, Target};
 
 use super::shared::{list_names, to_time};
 use crate::args::connect::ClusterOptions;
 use crate::args::parse_base64;
-use crate::terminal::exit::{FAILED, Failure, UNAVAILABLE};
+use crate::terminal::exit::{BYTES_STAY, FAILED, Failure, UNAVAILABLE};
 use crate::terminal::output;
 
 /// A retry must not bring an erased event back. But a user who erases a faulty import expects that a second import stores it again.
@@ -25,7 +25,7 @@ const STAY_DUPLICATES: &str =
 
 #[derive(Args)]
 #[command(
-    after_help = "After exit code 0, no reader gets the events, their dead letters, rows or timers. Their bytes go when the log is trimmed.\n\
+    after_help = "After exit code 0, no reader gets the events, their dead letters, rows or timers. Their bytes go when the log is trimmed. Until then, readers get the deletes of rows, with their keys. On a log without retention, the exit code is 7.\n\
 Without --yes, the command changes nothing. It shows the events, or whether their bytes are gone. See docs/RETENTION.md."
 )]
 #[command(group = clap::ArgGroup::new("events").required(true))]
@@ -89,7 +89,15 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         return Err(explain_no_event(topic, may_have_copies));
     }
     check_hidden(cluster, target, &found)?;
-    report(cluster, options, target, &found)
+    report(cluster, options, target, &found)?;
+    state.is_log_trimmed().ok_or_else(|| {
+        Failure::new(
+            BYTES_STAY,
+            format!(
+                "the erasure is in force, but its bytes stay, because the log is never trimmed; {TRIM_ADVICE}"
+            ),
+        )
+    })
 }
 
 fn explain_no_event(topic: &str, may_have_copies: bool) -> Failure {
@@ -163,12 +171,7 @@ fn report(
     let topic = &options.topic;
     let state = &cluster.archive_state()?;
     let erasure = target.find_erasure(state);
-    // A restore to an earlier point brings erased rows back.
-    let rows = match erasure.filter(|_| !options.yes && !found.rows.is_empty()) {
-        Some(erasure) => Rows::find(cluster, target, &found.linked, erasure.before)?,
-        None => Rows::default(),
-    };
-    let holders = erase::list_holders(state, erasure, &rows);
+    let holders = erase::list_holders(state, erasure);
     let has_later_events = !options.yes && !found.is_empty();
 
     if options.cluster.json {
@@ -198,11 +201,6 @@ fn report(
             "readers get no such event of '{topic}', but if one was deleted or erased, files of the nodes {holders:?} can still have \
              it. To make sure, add --yes"
         ),
-        Some(Erasure { before, .. }) if !rows.is_empty() => {
-            format!(
-                "the matching events before offset {before} are erased, but rows or timers still have their data"
-            )
-        }
         Some(Erasure { before, .. }) if holders.is_empty() => format!(
             "the matching events before offset {before} are erased from all logs and archives. A backup or a removed node can still have a \
              copy, and so can each program, service or cluster that has read them"
@@ -223,7 +221,7 @@ fn report(
 
 fn explain_wait(state: &ArchiveState, erasure: &Erasure, holders: &[u16]) -> String {
     if !state.is_log_trimmed() {
-        return "Their bytes stay, because the log is never trimmed; to remove them, set log.retention_age or log.retention_bytes".to_owned();
+        return format!("Their bytes stay, because the log is never trimmed; {TRIM_ADVICE}");
     }
     let limits = [
         state

@@ -262,6 +262,7 @@ impl Engine {
         let state = self.state.as_ref().map(|state| state.of_event(event, found.partition, in_attempt));
         self.empty_outputs(found)
             .of_attempt(number, self.takeover == Takeover::Begun, state)
+            .with_filter(self.requests.worker().filter())
             .with_trace_of(event)
     }
 

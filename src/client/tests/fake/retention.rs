@@ -16,6 +16,7 @@ pub(super) fn answer(log_start: Offset, question: &ArchiveQuestion<'_>) -> Archi
             },
         },
         ArchiveQuestion::Passing { .. } => ArchiveAnswer::Passing { passing: Passing::NONE },
+        ArchiveQuestion::Origin { .. } => ArchiveAnswer::Origin { end: Offset::ZERO },
         _ => panic!("the fake has no answer to {question:?}"),
     }
 }

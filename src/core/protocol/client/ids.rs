@@ -13,6 +13,7 @@ pub enum IdsChange<'a> {
     /// Changes the values for topics without a rule, and the limit for all ids. Zero leaves a value as it is.
     Defaults {
         age_ns: u64,
+        /// Only clients of release 0.6 set this, and the leader refuses it.
         ids_max: u32,
         total: u32,
     },
@@ -36,6 +37,7 @@ wire_choice!(IdsChange<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IdRuleRow<'a> {
     pub pattern: Cow<'a, str>,
+    /// Zero: the topic keeps its newest `reserve` ids.
     pub age_ns: u64,
     pub reserve: u32,
     /// How much of the reserve is used.

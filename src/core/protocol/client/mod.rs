@@ -73,8 +73,8 @@ use crate::entry::{Durability, Stored};
 
 use super::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
 use super::frame::{
-    Field, Fields, Frame, FrameWriter, ProtocolError, TEXT_BYTES_MAX, Variants, kind, wire_enum,
-    wire_messages,
+    ERROR_TEXT_BYTES_MAX, Field, Fields, Frame, FrameWriter, ProtocolError, TEXT_BYTES_MAX, Variants, kind,
+    wire_enum, wire_messages,
 };
 
 /// Longest address: a host name, a colon and a port.
@@ -375,7 +375,7 @@ wire_messages! {
         REQUEST_ERROR => RequestError {
             request_id: u64,
             code: RequestErrorCode,
-            text: &'a str as text(TEXT_BYTES_MAX),
+            text: &'a str as text(ERROR_TEXT_BYTES_MAX),
         },
         /// The reply to `OpenProducer`, after its entry is committed.
         PRODUCER_OPENED => ProducerOpened(opened: ProducerOpened),
@@ -601,10 +601,8 @@ impl<'a> ClientMessage<'a> {
             // The node leaves out what the client may not read.
             Self::GetBinding { name, .. } => (&[Control], Permission::UseConsumer(name)),
             Self::AskArchive { .. } | Self::ListIds { .. } => (&[Control], Permission::None),
-            // A client may list from one of its own names on. The batcher leaves out the producers of other clients.
-            Self::ListProducers { after, .. } if !after.is_empty() => {
-                (&[Control], Permission::UseProducer(after))
-            }
+            // The batcher leaves out the producers of other clients. Without `after`, a client tests whether it is an administrator.
+            Self::ListProducers { after, .. } if !after.is_empty() => (&[Control], Permission::None),
             Self::ListProducers { .. }
             | Self::TransferLeadership { .. }
             | Self::ChangeMember { .. }

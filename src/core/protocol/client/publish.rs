@@ -11,8 +11,8 @@ use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
 use crate::entry::{self, Durability, EntryError, EventView, SumMark};
 
 use super::super::frame::{
-    Checksum, Field, Fields, FrameWriter, ProtocolError, TEXT_BYTES_MAX, kind, put_text, put_text_clipped,
-    wire_enum, wire_struct,
+    Checksum, ERROR_TEXT_BYTES_MAX, Field, Fields, FrameWriter, ProtocolError, kind, put_text,
+    put_text_clipped, wire_enum, wire_struct,
 };
 use super::list::{List, WireItem};
 use super::{ACK_RUNS_MAX, PUBLISH_EVENTS_MAX};
@@ -374,7 +374,7 @@ impl<'a> Field<'a> for PublishError<'a> {
         out.put_u16(self.count);
         out.put_u8(self.code.wire_code());
         out.put_u64(self.code.detail());
-        put_text_clipped(out, self.text, TEXT_BYTES_MAX);
+        put_text_clipped(out, self.text, ERROR_TEXT_BYTES_MAX);
     }
 
     fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
@@ -388,7 +388,7 @@ impl<'a> Field<'a> for PublishError<'a> {
                 PublishErrorCode::from_parts(code, detail)
                     .ok_or_else(|| f.bad_field("code", u64::from(code)))?
             },
-            text: f.text("text", TEXT_BYTES_MAX)?,
+            text: f.text("text", ERROR_TEXT_BYTES_MAX)?,
         })
     }
 }

@@ -174,7 +174,16 @@ fn consumer_request() -> impl Strategy<Value = ClientMessage<'static>> {
                 let offset = Offset(offset);
                 let work =
                     Work { request_id, name, is_shared, is_new, worker, started_unix_ns, ..Work::default() };
-                ClientMessage::Work(Work { assigned, held, running, offset, is_free, can_wait, ..work })
+                ClientMessage::Work(Work {
+                    assigned,
+                    held,
+                    running,
+                    offset,
+                    is_free,
+                    can_wait,
+                    filter: name,
+                    ..work
+                })
             }
         ),
         (any::<u64>(), text(255))
@@ -213,13 +222,13 @@ fn worker_message() -> impl Strategy<Value = ServerMessage<'static>> {
         fields().prop_map(|(other, [request_id, partitions, other_started_unix_ns], offset)| {
             let last_offset = Offset(offset);
             let other = other.into();
-            let filters_differ = offset % 2 == 0;
+            let reserved = offset % 2 == 0;
             ServerMessage::Assignment(Assignment {
                 request_id,
                 partitions,
                 last_offset,
                 resets: partitions as u32,
-                filters_differ,
+                reserved,
                 other,
                 other_started_unix_ns,
             })

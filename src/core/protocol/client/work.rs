@@ -6,10 +6,11 @@
 
 use std::borrow::Cow;
 
-use super::super::frame::{TEXT_BYTES_MAX, wire_struct};
+use super::super::frame::{Field, Fields, ProtocolError, TEXT_BYTES_MAX, put_bool, put_text, wire_struct};
+use crate::base::bytes::ByteWriter;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
-use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
+use crate::base::limits::{PRODUCER_NAME_BYTES_MAX, STORED_FILTER_BYTES_MAX};
 
 /// The leader takes a worker's partitions away this long after its last request.
 pub const WORKER_SILENCE_NS: u64 = 3 * NS_PER_S;
@@ -25,8 +26,10 @@ pub struct Work<'a> {
     pub is_shared: bool,
     /// The consumer has no positions yet, so no worker can have partitions from an earlier leader.
     pub is_new: bool,
-    /// The CRC32 of the worker's topic filter.
+    /// The CRC32 of the worker's topic filter. All workers that get partitions have the same one.
     pub filter_crc: u32,
+    /// The filter itself, which takes the rest of the frame. It is empty in protocol 10.
+    pub filter: &'a str,
     /// A random number, the same on all connections of this worker.
     pub worker: u64,
     /// When the worker was started, by its own clock.
@@ -55,8 +58,8 @@ pub struct Assignment<'a> {
     pub last_offset: Offset,
     /// Changes when somebody resets or deletes the consumer.
     pub resets: u32,
-    /// Another worker has another filter.
-    pub filters_differ: bool,
+    /// Always false.
+    pub reserved: bool,
     /// For a worker without partitions: the address of a worker that has some. Empty: the leader knows none.
     pub other: Cow<'a, str>,
     /// When that other worker was started.
@@ -76,13 +79,46 @@ pub struct WorkerRow<'a> {
     pub running_ns: u64,
 }
 
-wire_struct!(Work<'a> {
-    request_id, name: name(PRODUCER_NAME_BYTES_MAX), is_shared, is_new, filter_crc, worker, started_unix_ns, assigned, held,
-    running, offset, is_free, can_wait
-});
+impl<'a> Field<'a> for Work<'a> {
+    fn put(&self, out: &mut impl ByteWriter) {
+        out.put_u64(self.request_id);
+        put_text(out, self.name, PRODUCER_NAME_BYTES_MAX);
+        [self.is_shared, self.is_new].into_iter().for_each(|flag| put_bool(out, flag));
+        out.put_u32(self.filter_crc);
+        let Self { worker, started_unix_ns, assigned, held, running, offset, .. } = *self;
+        [worker, started_unix_ns, assigned, held, running, offset.0]
+            .into_iter()
+            .for_each(|it| out.put_u64(it));
+        [self.is_free, self.can_wait].into_iter().for_each(|flag| put_bool(out, flag));
+        out.put(self.filter.as_bytes());
+    }
+
+    fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
+        Ok(Self {
+            request_id: f.u64("request_id")?,
+            name: f.text("name", PRODUCER_NAME_BYTES_MAX)?,
+            is_shared: f.bool("is_shared")?,
+            is_new: f.bool("is_new")?,
+            filter_crc: f.u32("filter_crc")?,
+            worker: f.u64("worker")?,
+            started_unix_ns: f.u64("started_unix_ns")?,
+            assigned: f.u64("assigned")?,
+            held: f.u64("held")?,
+            running: f.u64("running")?,
+            offset: f.offset("offset")?,
+            is_free: f.bool("is_free")?,
+            can_wait: f.bool("can_wait")?,
+            filter: {
+                let bytes = f.rest();
+                let text = str::from_utf8(bytes).ok().filter(|text| text.len() <= STORED_FILTER_BYTES_MAX);
+                text.ok_or_else(|| f.bad_field("filter", bytes.len() as u64))?
+            },
+        })
+    }
+}
 
 wire_struct!(Assignment<'a> {
-    request_id, partitions, last_offset, resets, filters_differ, other: text(TEXT_BYTES_MAX), other_started_unix_ns
+    request_id, partitions, last_offset, resets, reserved, other: text(TEXT_BYTES_MAX), other_started_unix_ns
 });
 
 wire_struct!(WorkerRow<'a> { address: text(TEXT_BYTES_MAX), started_unix_ns, partitions, offset, running_ns });

@@ -195,8 +195,7 @@ pub fn put_bytes(out: &mut impl ByteWriter, bytes: &[u8], max: usize) {
 
 /// Writes a message for people. If it is longer than `max` bytes, it is cut between two characters.
 pub fn put_text_clipped(out: &mut impl ByteWriter, text: &str, max: usize) {
-    let end = (0..=max.min(text.len())).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-    put_text(out, &text[..end], max);
+    put_text(out, &text[..text.floor_char_boundary(max)], max);
 }
 
 /// Defines an enum whose values are one-byte codes on the wire.

@@ -14,6 +14,8 @@ pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 pub const HANDSHAKE_TIMEOUT_NS: u64 = 2 * NS_PER_S;
 /// Longest text for people in a message. Longer texts are shortened.
 pub const TEXT_BYTES_MAX: usize = 200;
+/// The same for the error of a request or a publish. It has space for a command with a consumer's longest filter.
+pub const ERROR_TEXT_BYTES_MAX: usize = 4096;
 
 /// The protocol of a connection. Its version is the cluster version of its release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -22,8 +22,8 @@ mod layout;
 pub use error::{FrameError, ProtocolError};
 pub use field::{Fields, put_bool, put_bytes, put_text, put_text_clipped, wire_enum};
 pub use handshake::{
-    HANDSHAKE_TIMEOUT_NS, HELLO_FRAME_BYTES_MAX, HelloFlags, Protocol, ProtocolOffer, RefuseCode, ReleaseGap,
-    TEXT_BYTES_MAX, negotiate,
+    ERROR_TEXT_BYTES_MAX, HANDSHAKE_TIMEOUT_NS, HELLO_FRAME_BYTES_MAX, HelloFlags, Protocol, ProtocolOffer,
+    RefuseCode, ReleaseGap, TEXT_BYTES_MAX, negotiate,
 };
 pub use layout::{
     Field, Variants, put_field, put_list, read_field, read_list, wire_choice, wire_messages, wire_struct,

@@ -11,7 +11,9 @@ const eventTime = ns => new Date(ns / 1e6).toISOString().replace("T", " ").slice
 const findAttribute = (event, name) => event.attributes?.find(([other]) => other === name)?.[1];
 
 const readEvents = async (parameters, signal) => {
-  const answer = await ask("events", parameters, { signal });
+  // A search must answer quickly. The page then continues it.
+  const partial = "count" in parameters ? {} : { partial: true };
+  const answer = await ask("events", { ...parameters, ...partial }, { signal });
   const lines = (await answer.text()).split("\n").filter(Boolean);
   const header = name => Number(answer.headers.get(name));
   return {

@@ -42,9 +42,11 @@ impl Batcher {
                 Handled::Answer(self.retention.describe_archive(client, &self.facts()))
             }
             ArchiveQuestion::Rules { position } => Handled::Answer(self.retention.copy_rules(position)),
-            ArchiveQuestion::Start { filter, consumer, unix_ns } => {
-                self.retention.handle_start_question(self.choose_filter(filter, consumer, client), unix_ns)
-            }
+            ArchiveQuestion::Start { filter, consumer, unix_ns } => self.retention.handle_start_question(
+                self.choose_filter(filter, consumer, client),
+                unix_ns,
+                self.find_search_start(unix_ns),
+            ),
             ArchiveQuestion::Stored { filter, consumer, offset, unix_ns } => {
                 // A consumer's start is checked with this question, so no consumer is placed among lost events.
                 if let Some(skipped) = self.retention.history().find_loss(offset) {
@@ -67,6 +69,9 @@ impl Batcher {
                 let own_unix_ns = self.publishing.clock().unix_ns();
                 self.retention.handle_clock_step_question(unix_ns, own_unix_ns, &self.facts())
             }
+            ArchiveQuestion::Origin { cluster_id } => Handled::Answer(ArchiveAnswer::Origin {
+                end: self.retention.history().find_end_of(cluster_id),
+            }),
             ArchiveQuestion::Permissions { topic } => Handled::Answer(describe_permissions(client, topic)),
             ArchiveQuestion::Consumers { topic, after } => {
                 return self.publishing.list_consumers(reply_to, after, topic, client, &mut self.cx);

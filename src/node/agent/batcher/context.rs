@@ -83,7 +83,7 @@ impl Context {
         ) {
             tracing::info!("refused a request: {text}");
         }
-        self.answer(connection, &ServerMessage::RequestError { request_id, code, text });
+        self.reply(BatcherReply::RequestError { connection, request_id, code, text: text.into() });
     }
 
     /// Whether this node leads, and has applied an entry of its term. Before that, its state can lack what earlier leaders have committed.

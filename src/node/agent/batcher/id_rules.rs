@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use tercet_core::base::limits::IDS_MAX;
-use tercet_core::entry::Configuration;
+use tercet_core::base::limits::ID_RULES_MAX;
+use tercet_core::entry::{Configuration, ID_TIMES_SINCE, strip_later};
 use tercet_core::protocol::client::{
     ID_TOPICS_MAX, IdRuleRow, IdTopicRow, IdsChange, IdsReply, RequestErrorCode, ServerMessage,
 };
@@ -20,15 +20,9 @@ fn change_configuration(
     change: IdsChange<'_>,
 ) -> Result<Configuration, Refusal<RequestErrorCode>> {
     let mut rules = old.id_rules.clone();
-    let mut ids_max = old.ids_max;
     let changed = match change {
-        IdsChange::Defaults { ids_max: wanted, .. } if wanted > IDS_MAX => {
-            Err(format!("a topic without a rule can have at most {IDS_MAX} ids"))
-        }
-        IdsChange::Defaults { age_ns, ids_max: wanted, total } => {
-            ids_max = if wanted == 0 { ids_max } else { wanted };
-            rules.set_defaults(age_ns, total)
-        }
+        IdsChange::Defaults { ids_max: 1.., .. } => Err("--max needs --topic".to_owned()),
+        IdsChange::Defaults { age_ns, total, .. } => rules.set_defaults(age_ns, total),
         IdsChange::SetRule { pattern, age_ns, reserve } => rules.set_rule(pattern, age_ns, reserve),
         IdsChange::RemoveRule { pattern } => {
             rules.rules.retain(|rule| rule.pattern != pattern);
@@ -36,10 +30,27 @@ fn change_configuration(
         }
     };
     changed.map_err(|text| Refusal { code: RequestErrorCode::BadFilter, text })?;
-    Ok(Configuration { ids_max, id_rules: rules, ..old.clone() })
+    Ok(Configuration { id_rules: rules, ..old.clone() })
 }
 
 impl Batcher {
+    /// If `next` ends the limit for the ids of each topic, the topics that are at this limit keep it as a rule. Otherwise the upgrade could
+    /// make the cluster refuse a running publisher.
+    pub(super) fn keep_limits_of_ids(&self, next: &mut Configuration) {
+        let version = self.members.configurations().newest().cluster_version;
+        if !(version + 1..=next.cluster_version).contains(&ID_TIMES_SINCE) {
+            return;
+        }
+        let producers = self.publishing.producers();
+        let ids_max = producers.ids_max();
+        let now_ns = self.cx.log.log_time_ns(self.cx.now_ns);
+        for ids in producers.id_usage().largest_topics(ID_RULES_MAX, |_| true) {
+            if ids.count >= ids_max as usize && now_ns.saturating_sub(ids.oldest_ns) < next.id_rules.age_ns {
+                next.id_rules.limit_by_count(strip_later(ids.topic), ids_max);
+            }
+        }
+    }
+
     pub(super) fn change_ids(&mut self, reply_to: ReplyTo, change: IdsChange<'_>) {
         let newest = self.members.configurations().newest();
         let next = match (self.check_may_change(), change_configuration(newest, change)) {
@@ -66,7 +77,7 @@ impl Batcher {
         let rules = usage.rules().rules.iter().enumerate().filter(|(_, rule)| may_see(&rule.pattern));
         let rules = rules.map(|(place, rule)| IdRuleRow {
             pattern: Cow::Borrowed(&rule.pattern),
-            age_ns: rule.age_ns,
+            age_ns: rule.age_ns.unwrap_or(0),
             reserve: rule.reserve,
             count: usage.count_of_rule(place) as u64,
         });

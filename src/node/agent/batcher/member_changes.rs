@@ -127,12 +127,14 @@ impl Batcher {
         &mut self,
         next: &Configuration,
     ) -> Result<LogIndex, ChangeOutcome<'static>> {
-        let membership = self.members.check_membership(next, &self.cx.raft)?;
+        let mut next = next.clone();
+        self.keep_limits_of_ids(&mut next);
+        let membership = self.members.check_membership(&next, &self.cx.raft)?;
         // The events of the open batch come first.
         self.publishing.seal_batch(&mut self.cx);
         let id = self.cx.raft.propose_membership(membership).map_err(|_| ChangeOutcome::NotReady)?;
         let entry =
-            self.members.configurations().encode_next(&self.publishing.seal_context(id, &self.cx), next);
+            self.members.configurations().encode_next(&self.publishing.seal_context(id, &self.cx), &next);
         self.publishing.note_appended(&entry, &self.cx);
         self.append(entry);
         self.cx.counters.member_changes.increment();

@@ -14,13 +14,13 @@ use super::status::Status;
 use super::status::gauges::read_disk_space;
 use super::status::lag::View;
 use crate::agent::connections::access::LimitedClient;
-use crate::agent::rings::commands::{BatcherReply, ReplyTo, WaitingSearch};
+use crate::agent::rings::commands::{BatcherReply, ReplyTo, SearchPurpose, WaitingSearch};
 use crate::protocol::peer::{Report, StandbyReport};
 use crate::raft::Message;
 use crate::stream::KnownProducer;
 
 impl Batcher {
-    fn status_with_view(&mut self) -> (&mut Status, View<'_>) {
+    pub(super) fn status_with_view(&mut self) -> (&mut Status, View<'_>) {
         let Self { status, cx, publishing, members, peers, retention, write_times, .. } = self;
         let producers = publishing.producers();
         let service_position = publishing.service_position();
@@ -152,7 +152,8 @@ impl Batcher {
         let names = names.lines().take(SEARCHED_MAX).map(|name| if is_visible(name) { name } else { "" });
         // The search includes each event that was acknowledged before.
         let (_, view) = self.status_with_view();
-        let search = view.plan_search(Some(reply_to), names, view.cx.log.applied().next_offset);
+        let search =
+            view.plan_search(SearchPurpose::Client(reply_to), names, view.cx.log.applied().next_offset);
         if self.cx.rings.searches.sender.push(search).is_err() {
             self.cx.refuse(reply_to, RequestErrorCode::NotReady, "the node searches its log for others");
         }
@@ -168,8 +169,10 @@ impl Batcher {
         while let Some(search) = self.cx.rings.searches.receiver.pop() {
             work += 1;
             let results: Vec<_> = search.consumers.iter().map(|consumer| consumer.result).collect();
-            if let Some(ReplyTo { connection, request_id }) = search.reply_to {
+            if let SearchPurpose::Client(ReplyTo { connection, request_id }) = search.purpose {
                 self.cx.answer(connection, &ServerMessage::Waiting { request_id, results });
+            } else if let SearchPurpose::TopicChange { .. } = search.purpose {
+                self.continue_topic_search(search);
             } else if results.contains(&Waiting::Searching) && self.cx.raft.is_leader() {
                 // The reader hasn't finished, so the search goes back to it.
                 self.search_for_metrics(search);

@@ -158,7 +158,8 @@ impl Batcher {
                 publishing.open_producer(to, OpenProducer { is_anonymous, ..name.into() }, cx);
             }
             ClientMessage::OpenConsumer { name, opening, .. } => {
-                publishing.take_opening(to, name, opening, cx)
+                publishing.take_opening(to, name, opening, cx);
+                self.search_for_topic_change();
             }
             ClientMessage::UseProducer { name } => publishing.note_publisher(connection, name),
             ClientMessage::DeleteProducer { name, .. } => publishing.delete_producer(to, name, cx),

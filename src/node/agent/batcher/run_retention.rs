@@ -227,7 +227,6 @@ impl Batcher {
         let local = LocalState {
             failure,
             has_just_failed,
-            segment_bytes: Some(self.cx.registry.metrics().segment_bytes).filter(|bytes| *bytes > 0),
             is_log_full: self.disk_watch.is_full(),
             can_append: self.publishing.has_capacity(&self.cx),
             is_transfer_requested: self.transfer.is_requested(),
@@ -289,9 +288,15 @@ impl Batcher {
         }
     }
 
-    /// Decides whether publishers must wait for disk space.
+    /// Plans the reserve, and decides whether publishers must wait for disk space.
     pub(super) fn check_disks_of_voters(&mut self) {
-        self.plan(Retention::check_disks_of_voters);
+        let segment_bytes =
+            self.retention.segment_bytes().unwrap_or_else(|| self.cx.registry.metrics().segment_bytes);
+        let is_log_full = self.disk_watch.is_full();
+        self.plan(|retention, facts| {
+            retention.keep_up_log(segment_bytes, is_log_full, facts);
+            retention.check_disks_of_voters(facts);
+        });
         self.status.retention.show_waiting_events(self.retention.must_events_wait());
     }
 

@@ -140,7 +140,8 @@ impl Batcher {
         self.query_tables(reply_to, self.cx.log.applied().last_offset(), read);
     }
 
-    fn query_tables(&mut self, reply_to: ReplyTo, offset: Offset, read: Box<ClientRead>) {
+    fn query_tables(&mut self, reply_to: ReplyTo, offset: Offset, mut read: Box<ClientRead>) {
+        read.erasures = self.follow_sweep().map(|sweep| std::sync::Arc::clone(&sweep.erasures));
         let producers = self.publishing.producers();
         if let Some(stored) = producers.stored(Tables) {
             let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);

@@ -4,6 +4,7 @@
 //! it gets here. It would miss an event that is committed later with an earlier time. So before it answers, the leader commits an entry
 //! with at least that time, if necessary a no-op. Meanwhile the request waits in `window_ends`.
 
+use tercet_core::base::clock::CLOCK_ERROR_NS_MAX;
 use tercet_core::base::ids::{LogIndex, Offset};
 use tercet_core::entry::{Entry, encode_noop};
 use tercet_core::protocol::client::{RequestErrorCode, ServerMessage};
@@ -34,9 +35,20 @@ impl Batcher {
         self.window_ends.push_back(WindowEnd { reply_to, unix_ns, after, needs_leader: false });
     }
 
+    /// Where the search for this time begins, because a wrong clock has written earlier events.
+    pub(super) fn find_search_start(&self, unix_ns: u64) -> Offset {
+        let future_ns = self.publishing.clock().unix_ns().saturating_add(CLOCK_ERROR_NS_MAX);
+        self.publishing.producers().clock_steps().find_search_start(unix_ns, future_ns)
+    }
+
     fn start_time_search(&mut self, reply_to: ReplyTo, unix_ns: u64) {
         let ReadableEnd { index: upto, last_offset } = self.cx.log.readable();
-        let purpose = CatchUpPurpose::Time { reply_to, unix_ns, next_offset: last_offset.next() };
+        let purpose = CatchUpPurpose::Time {
+            reply_to,
+            unix_ns,
+            start: self.find_search_start(unix_ns),
+            next_offset: last_offset.next(),
+        };
         // A search has no peer and no range of bytes, so `peer` and `bytes_max` only fill the request.
         let peer = self.cx.settings.node_id;
         let request = CatchUpRequest { purpose, peer, first: upto, upto, bytes_max: 0 };

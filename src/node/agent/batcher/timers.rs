@@ -24,7 +24,7 @@ use super::context::Refusal;
 use super::peers::PeerClock;
 use super::{Batcher, Peer};
 use crate::agent::rings::commands::{PublishFrame, Rows};
-use crate::agent::service::Question;
+use crate::agent::service::{Question, Sweep};
 
 /// The answer takes up to one commit, so it also has the rows that can become due meanwhile.
 const LOOKAHEAD_NS: u64 = 10 * NS_PER_MS;
@@ -69,7 +69,10 @@ impl Batcher {
     pub(super) fn expire_rows(&mut self) -> usize {
         self.next_due_ns = None;
         let first_due = self.first_due();
-        if first_due == ClockTimes::NONE && !self.publishing.awaits_due_rows() {
+        if self.follow_sweep().is_none()
+            && first_due == ClockTimes::NONE
+            && !self.publishing.awaits_due_rows()
+        {
             return 0;
         }
         let now = ClockTimes {
@@ -81,7 +84,8 @@ impl Batcher {
         }
         let work = self.publishing.expire_rows(now, &mut self.cx);
         let waits_ns = first_due.iter().filter_map(|due| Some(due.ns.saturating_sub(now.get(due.clock)?)));
-        match waits_ns.min() {
+        let wait_ns = if self.follow_sweep().is_some() { Some(0) } else { waits_ns.min() };
+        match wait_ns {
             Some(0) => self.ask_due_rows(now.plus(LOOKAHEAD_NS)),
             // Other deadlines come within a heartbeat, so a long wait doesn't miss a change of a clock.
             Some(wait_ns) => self.next_due_ns = Some(self.cx.now_ns.saturating_add(wait_ns)),
@@ -91,10 +95,22 @@ impl Batcher {
         work
     }
 
+    /// As leader: the search for erased rows, while there can be some.
+    pub(super) fn follow_sweep(&mut self) -> Option<&Sweep> {
+        let has_tables = self.cx.raft.is_leader() && self.services[Tables as usize].is_used();
+        has_tables
+            .then(|| self.publishing.follow_sweep(&self.members.configurations().newest().archive))
+            .flatten()
+    }
+
     fn ask_due_rows(&mut self, until: ClockTimes) {
+        if self.publishing.awaits_due_rows() {
+            return;
+        }
+        let sweep = self.follow_sweep().cloned();
         let Self { services, publishing, cx, .. } = self;
         let tables = &mut services[Tables as usize];
-        let question = Question::DueRows { until, timestamp_unix_ns: publishing.clock().unix_ns() };
+        let question = Question::DueRows { until, timestamp_unix_ns: publishing.clock().unix_ns(), sweep };
         publishing.ask_due_rows(|number, last| tables.ask_due_rows(number, last, question, cx), cx);
     }
 

@@ -162,7 +162,7 @@ impl ClientGreeter {
         }
         let refusal = user.check(needed).err().map(|text| {
             self.access().log_refusal(user, &text);
-            self.encode_refusal(&message, &text)
+            self.encode_refusal(&message, protocol, &text)
         });
         // Only control connections are logged: a publisher that deletes its own producer is no administrator.
         if refusal.is_none() && purpose == Purpose::Control {
@@ -171,7 +171,7 @@ impl ClientGreeter {
         Ok(Some(Received { message, protocol, frame, frame_bytes: consumed, refusal }))
     }
 
-    fn encode_refusal(&self, message: &ClientMessage<'_>, text: &str) -> Vec<u8> {
+    fn encode_refusal(&self, message: &ClientMessage<'_>, protocol: Protocol, text: &str) -> Vec<u8> {
         let refusal = match message {
             ClientMessage::Publish(publish)
             | ClientMessage::PublishPart { publish }
@@ -200,7 +200,7 @@ impl ClientGreeter {
             },
         };
         let mut frame = Vec::new();
-        refusal.encode(self.group(), &mut frame);
+        protocol.encode_reply(&refusal, self.group(), &mut frame);
         frame
     }
 

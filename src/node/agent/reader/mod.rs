@@ -342,9 +342,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                     let Some(request) = self.rings.from_batcher.pop() else { break };
                     work += self.apply_segment_changes();
                     let entries = match request.purpose {
-                        CatchUpPurpose::Time { unix_ns, .. } => self
+                        CatchUpPurpose::Time { unix_ns, start, .. } => self
                             .log
-                            .read_from_time(unix_ns, request.upto)
+                            .read_from_time(start, unix_ns, request.upto)
                             .map(|entry| entry.into_iter().collect()),
                         _ => self.log.read_from_index(request.first, request.upto, request.bytes_max as u64),
                     };

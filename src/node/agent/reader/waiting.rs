@@ -40,13 +40,13 @@ impl Searched {
     fn resume_offset(&self, consumer: &SearchedConsumer) -> Offset {
         let SearchedConsumer { name, created, filter, positions, .. } = consumer;
         // After a reset, with another filter, or for a new consumer with this name, earlier events can wait.
-        let known = self.0.get(name).filter(|last| {
+        let known = self.0.get(name).filter(|_| consumer.except.is_none()).filter(|last| {
             last.created == *created
                 && last.filter == *filter
                 && last.positions.len() == positions.len()
                 && last.positions.iter().zip(positions).all(|(old, new)| old <= new)
         });
-        let lowest = positions.iter().min().copied().unwrap_or_default();
+        let lowest = positions.iter().min().copied().unwrap_or_default().max(consumer.next);
         known.map_or(lowest, |known| lowest.max(known.next))
     }
 }
@@ -112,6 +112,10 @@ impl<D: Disk> Search<'_, D> {
         }
 
         for Scan { consumer, next, .. } in scans {
+            consumer.next = next;
+            if consumer.except.is_some() {
+                continue;
+            }
             let filter = consumer.filter.clone();
             let positions = consumer.positions.clone();
             let last = LastSearch { created: consumer.created, filter, positions, next };
@@ -190,8 +194,10 @@ impl<D: Disk> Search<'_, D> {
         }
         let mut spans = vec![None; groups.groups.len()];
         let is_read = self.read_list(list, |topic, row| {
-            groups.visit_selecting(topic, |place, _| {
-                spans[place] = Some(MatchSpan::with_row(spans[place], row))
+            groups.visit_selecting(topic, |place, group| {
+                if !is_excepted(scans[group.places[0]].consumer, topic) {
+                    spans[place] = Some(MatchSpan::with_row(spans[place], row));
+                }
             });
         })?;
         for (group, span) in groups.groups.iter().zip(spans) {
@@ -229,7 +235,12 @@ fn is_waiting<'a>(
         Retry::find(producer(), event.attributes)
             .is_some_and(|retry| retry.consumer != consumer_of(&consumer.name))
     };
-    consumer.filter.selects(event.topic) && is_unread() && !is_output() && !is_for_another()
+    let is_selected = consumer.filter.selects(event.topic) && !is_excepted(consumer, event.topic);
+    is_selected && is_unread() && !is_output() && !is_for_another()
+}
+
+fn is_excepted(consumer: &SearchedConsumer, topic: &str) -> bool {
+    consumer.except.as_ref().is_some_and(|except| except.selects(topic))
 }
 
 /// Whether the consumer certainly skips this producer's event at this index. If it may get the event, the event must count as waiting.

@@ -22,8 +22,8 @@ use tercet_core::metrics::Counters;
 use tercet_core::net::SharedBytes;
 use tercet_core::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 use tercet_core::protocol::client::{
-    AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage,
-    StatusReply, Suspects, Waiting,
+    AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, PublishErrorCode, Purpose, RequestErrorCode,
+    ServerMessage, StatusReply, Suspects, Waiting,
 };
 use tercet_core::protocol::frame::{Frame, FrameHeader, Protocol};
 
@@ -364,6 +364,8 @@ pub enum BatcherReply {
         /// Replaces the usual text of the code.
         text: Option<Box<str>>,
     },
+    /// A request was refused.
+    RequestError { connection: ConnectionId, request_id: u64, code: RequestErrorCode, text: Box<str> },
     /// A producer or a consumer was opened.
     Opened { connection: ConnectionId, opened: Box<ServerMessage<'static>> },
     /// An answer whose form depends on the client's protocol.
@@ -583,6 +585,8 @@ pub enum CatchUpPurpose {
     Time {
         reply_to: ReplyTo,
         unix_ns: u64,
+        /// The times of earlier events don't count.
+        start: Offset,
         /// The answer if there is no such event.
         next_offset: Offset,
     },
@@ -616,8 +620,7 @@ pub struct CatchUpReply {
 /// Batcher to reader, and back with the results: find the oldest event that waits for each of these consumers.
 #[derive(Debug)]
 pub struct WaitingSearch {
-    /// `None`: the search is for the metrics.
-    pub reply_to: Option<ReplyTo>,
+    pub purpose: SearchPurpose,
     pub consumers: Vec<SearchedConsumer>,
     /// Last index to read. It is committed.
     pub upto: LogIndex,
@@ -627,13 +630,28 @@ pub struct WaitingSearch {
 }
 
 #[derive(Debug)]
+pub enum SearchPurpose {
+    Client(ReplyTo),
+    Metrics,
+    /// A program opens the consumer with another filter.
+    TopicChange {
+        old_filter: String,
+        new_filter: String,
+    },
+}
+
+#[derive(Debug)]
 pub struct SearchedConsumer {
     pub name: String,
     /// The entry that has created a plain consumer.
     pub created: LogIndex,
     pub filter: TopicFilter,
+    /// The topics of this filter don't count. Then no other consumer of the search has the same `filter`.
+    pub except: Option<TopicFilter>,
     /// One for each partition.
     pub positions: Vec<Offset>,
+    /// The reader has found no event before this one.
+    pub next: Offset,
     pub passing: Passing,
     /// The reader searches only for consumers whose result is `Searching`, and replaces that result when it has finished.
     pub result: Waiting,

@@ -40,7 +40,7 @@ pub use machine::{AppliedOutputs, Input, Machine, StateMachine, WriteState};
 pub use marker::{Marker, Markers};
 pub use outputs::{KeptOutputs, is_same_output};
 pub use own_snapshots::{OwnSnapshotHeader, SnapshotDirectory, SnapshotFiles};
-pub use question::{Answer, Question};
+pub use question::{Answer, DueRows, Question, Sweep};
 pub use replies::{LAYOUTS, StoredReplies};
 pub use rings::{
     AckedCalls, AgentWakes, AllServiceRings, BatcherServiceRings, Claim, DispatcherServiceRings, FeedRings,
@@ -190,8 +190,14 @@ impl Running {
             (Machine::Tables(tables), Question::Conditions(conditions)) => Answer::Verdict(
                 conditions.iter().all(|it| tables.version_of_row(&it.table, &it.key) == it.version),
             ),
-            (Machine::Tables(tables), Question::DueRows { until, timestamp_unix_ns }) => {
-                Answer::DueRows(tables.list_due_rows(*until, *timestamp_unix_ns))
+            (Machine::Tables(tables), Question::DueRows { until, timestamp_unix_ns, sweep }) => {
+                let erasures = sweep.as_ref().map(|sweep| &*sweep.erasures);
+                let mut expiries = tables.list_due_rows(*until, erasures, *timestamp_unix_ns);
+                let step = |sweep: &Sweep| {
+                    tables.sweep(&sweep.erasures, &sweep.after, *timestamp_unix_ns, &mut expiries)
+                };
+                let swept_to = sweep.as_ref().and_then(step);
+                Answer::DueRows(DueRows { expiries, swept_to })
             }
             _ => unreachable!("the batcher sends each question to the service of its kind"),
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tercet_core::entry::ClockTimes;
 use tercet_core::protocol::client::Condition;
 
-use crate::tables::{ClientRead, Expiry};
+use crate::tables::{ClientRead, Expiry, RowErasures, SweepPlace};
 
 pub enum Question {
     /// A client queries a program's service. All other questions are for the tables.
@@ -17,7 +17,21 @@ pub enum Question {
     /// The leader checks the conditions of a write.
     Conditions(Arc<[Condition]>),
     /// The leader looks for the rows that are due by these times. Their deletes get this timestamp.
-    DueRows { until: ClockTimes, timestamp_unix_ns: u64 },
+    DueRows { until: ClockTimes, timestamp_unix_ns: u64, sweep: Option<Sweep> },
+}
+
+/// The leader also looks for erased rows.
+#[derive(Clone)]
+pub struct Sweep {
+    pub erasures: Arc<RowErasures>,
+    pub after: SweepPlace,
+}
+
+pub struct DueRows {
+    /// The row that has been due longest comes first, and erased rows last.
+    pub expiries: Vec<Expiry>,
+    /// Where the sweep continues. `None`: it is complete, or there is none.
+    pub swept_to: Option<SweepPlace>,
 }
 
 pub enum Answer {
@@ -25,6 +39,5 @@ pub enum Answer {
     Frame(Vec<u8>),
     /// Whether all conditions hold.
     Verdict(bool),
-    /// The row that has been due longest comes first.
-    DueRows(Vec<Expiry>),
+    DueRows(DueRows),
 }

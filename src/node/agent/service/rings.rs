@@ -295,7 +295,14 @@ impl Progress {
     }
 
     pub fn get(&self) -> ProgressView {
-        let phases = [Phase::Idle, Phase::AwaitingCommit, Phase::Loading, Phase::Running, Phase::Paused, Phase::Outvoted];
+        let phases = [
+            Phase::Idle,
+            Phase::AwaitingCommit,
+            Phase::Loading,
+            Phase::Running,
+            Phase::Paused,
+            Phase::Outvoted,
+        ];
         let phase = phases[self.phase.load(Ordering::Acquire) as usize];
         let next_index = LogIndex(self.next_index.load(Ordering::Acquire));
         ProgressView { phase, next_index, offset: Offset(self.offset.load(Ordering::Relaxed)) }

@@ -148,7 +148,7 @@ pub static FAMILIES: &[Family] = &[
     gauge("clients_max", Number(|node| node.clients_max), "Limit of client connections"),
     gauge("producers", Number(|node| node.producers), "Producers that the cluster remembers"),
     gauge("ids_remembered_seconds", Fraction(|node| node.ids_remembered_ms as f64 / 1e3),
-        "How long ids last in the busiest topic without a rule: the age of the newest one that the node has forgotten; 0 if it has forgotten none since its start"),
+        "The age of the newest id that the node has forgotten, except those of rules with a time; 0 if it has forgotten none since its start"),
     gauge("ids_used_ratio", Fraction(|node| node.ids_used_percent as f64 / 100.0),
         "Used part of the fullest space for ids: a rule's reserve, or that of all other topics; at 1, new ids are refused"),
     counter("ids_reused", Number(|node| node.reused_ids),

@@ -184,7 +184,7 @@ impl Log {
     /// Like a leader, it appends them together. So the handler of the first timer is too late to cancel the second.
     pub fn fire_due_timers(&mut self) -> Option<Vec<LoggedEvent>> {
         let now = ClockTimes::from_fn(|clock| Some(self.read_clock(clock)));
-        let expiries = self.tables.list_due_rows(now, self.unix_ns);
+        let expiries = self.tables.list_due_rows(now, None, self.unix_ns);
         if expiries.is_empty() {
             return None;
         }

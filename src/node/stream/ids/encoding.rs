@@ -8,8 +8,9 @@ use tercet_core::base::ids::Offset;
 use tercet_core::base::layout::{LayoutError, layout};
 use tercet_core::entry::validate_topic;
 
+use super::owner::Owner;
 use super::row::IdRow;
-use super::table::{IdTable, Owner, Unvisited};
+use super::table::{IdTable, Unvisited};
 
 const PRODUCER: u8 = 0;
 const TOPIC: u8 = 1;

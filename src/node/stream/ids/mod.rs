@@ -9,6 +9,8 @@
 
 mod encoding;
 mod index;
+mod owner;
+mod pace;
 mod pending;
 mod row;
 mod rows;
@@ -27,7 +29,9 @@ pub(super) use self::table::{CountLimits, IdLimits, IdTable};
 use tercet_core::base::ids::{Offset, ProducerId, Sequence};
 use tercet_core::entry::{EventsView, IdRule, IdRules, Signature, raw_events};
 
-use self::table::{DEFAULT_POOL, Owner};
+use self::owner::Owner;
+use self::pace::LARGE_ROWS;
+use self::table::DEFAULT_POOL;
 
 /// An event with an id at its place in the log.
 #[derive(Clone, Copy)]
@@ -73,7 +77,16 @@ pub enum FullPool<'a> {
     Default {
         limit: usize,
     },
+    /// The topics without a rule have almost all their ids, and this topic has many of them.
+    Topic(LargeTopic<'a>),
     Rule(&'a IdRule),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LargeTopic<'a> {
+    pub ids: TopicIds<'a>,
+    /// At its highest rate, the topic gets as many ids as it has in this time.
+    pub fill_ns: Option<u64>,
 }
 
 /// The ids of a topic without a rule.
@@ -94,9 +107,14 @@ impl<'a> IdUsage<'a> {
         self.0.len()
     }
 
-    /// The log time of the newest id without a rule that this process has forgotten.
+    /// The log time of the newest id that this process has forgotten, except those of rules with a time.
     pub const fn newest_forgotten_ns(self) -> Option<u64> {
         self.0.forgotten_ns
+    }
+
+    /// Whether further entries would free space in a pool that is almost full.
+    pub const fn has_overdue_ids(self) -> bool {
+        self.0.has_overdue_rows
     }
 
     pub fn rules(self) -> &'a IdRules {
@@ -108,10 +126,14 @@ impl<'a> IdUsage<'a> {
         self.0.size_of(place + 1)
     }
 
-    /// How much of its limit the fullest pool uses.
+    /// How much of its limit the fullest pool uses. A rule without a time refuses no id, so it doesn't count.
     pub fn used_percent(self) -> u64 {
-        let used = |pool| (100 * self.0.size_of(pool) / self.0.limit_of(pool)) as u64;
-        (0..=self.0.rules.rules.len()).map(used).max().unwrap_or(0)
+        let used = |pool| (100 * self.0.size_of(pool) / self.0.first_limit_of(pool)).min(100) as u64;
+        (0..=self.0.rules.rules.len())
+            .filter(|pool| self.0.age_of(*pool).is_some())
+            .map(used)
+            .max()
+            .unwrap_or(0)
     }
 
     /// The largest topics without a rule that `is_wanted` accepts, the largest first.
@@ -178,19 +200,34 @@ impl IdTable {
         &self,
         pending: &PendingIds,
         id: &HashedId<'_>,
-        ids_max: usize,
+        ids_max: Option<usize>,
     ) -> Option<FullPool<'_>> {
-        let is_full = |pool| self.size_of(pool) + pending.count_in(pool) >= self.limit_of(pool);
+        let size_of = |pool| self.size_of(pool) + pending.count_in(pool);
+        let is_full = |pool| size_of(pool) >= self.first_limit_of(pool) && self.age_of(pool).is_some();
         if self.rules.rules.is_empty() && !is_full(DEFAULT_POOL) {
             return None;
         }
         let check = |owner: Owner| {
             let pool = Some(self.pool_of_owner(&owner)).filter(|pool| is_full(*pool))?;
-            let Some(place) = pool.checked_sub(1) else {
-                let replaces_own = self.chains.get(&owner).is_some_and(|chain| chain.count >= ids_max);
-                return (!replaces_own).then_some(FullPool::Default { limit: self.limit_of(pool) });
-            };
-            Some(FullPool::Rule(&self.rules.rules[place]))
+            if let Some(rule) = self.rule_of(pool) {
+                return Some(FullPool::Rule(rule));
+            }
+            let limit = self.limit_of(pool);
+            let without_space = (size_of(pool) >= limit).then_some(FullPool::Default { limit });
+            let Some((owner, chain)) = self.chains.get_key_value(&owner) else { return without_space };
+            match ids_max {
+                // The id replaces one of its own topic.
+                Some(max) if chain.count >= max => None,
+                None if chain.count > LARGE_ROWS.min(limit / 20) => {
+                    let oldest_ns = self.rows.first(chain).log_time_ns;
+                    let ids = TopicIds { topic: owner.topic()?, count: chain.count, oldest_ns };
+                    Some(FullPool::Topic(LargeTopic {
+                        ids,
+                        fill_ns: self.paces.time_for(owner, chain.count),
+                    }))
+                }
+                _ => without_space,
+            }
         };
         let own = is_full(self.pool_of(id.event.topic())).then(|| Owner::Topic(id.event.topic().into()));
         own.into_iter()

@@ -53,6 +53,11 @@ impl Rows {
         &self.rows[chain.first as usize].row
     }
 
+    /// The newest row of a chain that is not empty.
+    pub(super) fn last(&self, chain: &Chain) -> &IdRow {
+        &self.rows[chain.last as usize].row
+    }
+
     /// Moves a copy of a chain past its oldest row, which stays in the table.
     pub(super) fn next(&self, chain: &mut Chain) -> Option<&IdRow> {
         chain.count = chain.count.checked_sub(1)?;

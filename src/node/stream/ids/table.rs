@@ -1,56 +1,33 @@
 //! The ids of applied events, and the decision which of them to forget.
 //!
-//! Each topic has a *chain* of rows. The chains of one rule form a *pool*, and so do all other chains. A row leaves in three ways:
+//! Each topic has a *chain* of rows. The chains of one rule form a *pool*, and so do all other chains. A row leaves when the time of its
+//! pool is over. Rows without a rule stay longer while their pool is small, so a quiet cluster remembers ids for days.
 //!
-//! 1. A topic without a rule has more than `ids_max` rows, and loses its oldest. So a busy topic needs little memory.
-//! 2. The row's rule has promised a time, which is over.
-//! 3. The row has no rule, it is older than the default time, and its pool is large. So a quiet cluster remembers ids for days.
+//! All nodes must forget the same ids, so the entries of older cluster versions keep their rules:
 //!
-//! The first way can leave only a second, which is too little for a program that has crashed. So the last rows of a silent producer move
-//! to the *spare chain*, which forgets its oldest row at `ids_max`.
-//!
-//! Before cluster version 10, each producer has a chain, and only the number of rows counts. Those chains stay, and age like the others.
+//! * In version 10, a topic without a rule loses its oldest row at `ids_max`. The last rows of a silent producer then move to the *spare
+//!   chain*. At the upgrade, a topic that is at this limit gets a rule with the same count.
+//! * Before version 10, each producer has a chain, and only the number of rows counts. Those chains stay, and age like the others.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
 
-use tercet_core::base::ids::{Offset, ProducerId};
-use tercet_core::entry::IdRules;
+use tercet_core::base::ids::Offset;
+use tercet_core::entry::{IdRule, IdRules};
 
+use super::owner::Owner;
+use super::pace::Paces;
 use super::row::{IdEvent, IdKey, IdRow, Original};
 use super::rows::{Chain, Rows};
 
 /// Each entry forgets at most this many ids besides those that it replaces, so that it causes no pause.
 const FORGOTTEN_PER_ENTRY_MAX: usize = 1024;
+/// The pool of the chains without a rule keeps this many rows beyond their time.
+const KEPT_ROWS: usize = 200_000;
 /// The pool of the chains without a rule. The pool of a rule has the rule's place plus one.
 pub(super) const DEFAULT_POOL: usize = 0;
-
-/// Whose rows a chain has.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(super) enum Owner {
-    /// Rows from before cluster version 10.
-    Producer(ProducerId),
-    Topic(Arc<str>),
-    /// The rows of transactions whose keys have no topic. In the topic's own chain, they would halve the number of its ids.
-    Transactions(Arc<str>),
-}
-
-impl Owner {
-    pub(super) fn topic(&self) -> Option<&str> {
-        match self {
-            Self::Producer(_) => None,
-            Self::Topic(topic) | Self::Transactions(topic) => Some(topic),
-        }
-    }
-
-    /// A long name needs as much memory as some rows.
-    fn size(&self) -> usize {
-        self.topic().map_or(0, |topic| topic.len() / 64)
-    }
-}
 
 /// Orders the chains by their oldest rows.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -88,9 +65,10 @@ pub(in super::super) struct CountLimits {
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) enum IdLimits {
     ByCount(CountLimits),
-    /// The table's rules apply, and this many ids for each topic without a rule.
+    /// The table's rules apply.
     ByTime {
-        ids_max: usize,
+        /// In cluster version 10, the most ids of each topic without a rule.
+        ids_max: Option<usize>,
     },
 }
 
@@ -104,8 +82,11 @@ pub(in super::super) struct IdTable {
     pools: Vec<Pool>,
     /// The chains that the current checkpoint has yet to encode, the last one first.
     pub(super) unvisited: Vec<Unvisited>,
-    /// The log time of the newest id without a rule that this process has forgotten.
+    pub(super) paces: Paces,
+    /// The log time of the newest id that this process has forgotten, except those of rules with a time.
     pub(super) forgotten_ns: Option<u64>,
+    /// After the last entry, a pool that is almost full still has rows whose time is over.
+    pub(super) has_overdue_rows: bool,
     /// The table has forgotten no id since the cluster began. Always false before the cluster version `IDS_MAX_SINCE`.
     pub(in super::super) is_complete: bool,
 }
@@ -119,7 +100,9 @@ impl Default for IdTable {
             rules: IdRules::default(),
             pools: vec![Pool::default()],
             unvisited: Vec::new(),
+            paces: Paces::default(),
             forgotten_ns: None,
+            has_overdue_rows: false,
             is_complete: false,
         }
     }
@@ -173,14 +156,24 @@ impl IdTable {
         self.pools[pool].size
     }
 
-    /// The size at which the leader refuses ids that would enlarge the pool.
-    pub(super) fn limit_of(&self, pool: usize) -> usize {
-        let rule = pool.checked_sub(1).map(|place| &self.rules.rules[place]);
-        rule.map_or_else(|| self.rules.unreserved(), |rule| rule.reserve) as usize
+    pub(super) fn rule_of(&self, pool: usize) -> Option<&IdRule> {
+        pool.checked_sub(1).map(|place| &self.rules.rules[place])
     }
 
-    fn age_of(&self, pool: usize) -> u64 {
-        pool.checked_sub(1).map_or(self.rules.age_ns, |place| self.rules.rules[place].age_ns)
+    /// The size at which the leader refuses ids that would enlarge the pool.
+    pub(super) fn limit_of(&self, pool: usize) -> usize {
+        self.rule_of(pool).map_or_else(|| self.rules.unreserved(), |rule| rule.reserve) as usize
+    }
+
+    /// The size at which the leader refuses some ids. Without a rule, the last twentieth is only for small topics.
+    pub(super) fn first_limit_of(&self, pool: usize) -> usize {
+        let limit = self.limit_of(pool);
+        if pool == DEFAULT_POOL { limit - limit / 20 } else { limit }
+    }
+
+    /// `None`: the pool's rule has no time.
+    pub(super) fn age_of(&self, pool: usize) -> Option<u64> {
+        self.rule_of(pool).map_or(Some(self.rules.age_ns), |rule| rule.age_ns)
     }
 
     /// Where a transaction's row without a topic counts: that of the first write among those with the longest time.
@@ -213,6 +206,7 @@ impl IdTable {
         // Try `get_mut` first: `BTreeMap::entry` needs a copy of the owner.
         let chain = self.chains.get_mut(owner).unwrap_or(&mut new);
         let added = rows.into_iter().filter(|row| self.rows.push(chain, *row)).count();
+        self.paces.note_rows(owner, chain.count, added, || self.rows.last(chain).log_time_ns);
         let pool = &mut self.pools[pool];
         pool.size += added;
         if new.count > 0 {
@@ -224,29 +218,33 @@ impl IdTable {
         added
     }
 
-    /// Adds rows of one topic, and replaces its oldest ones. `may_be_repeated` selects those of them that move to the spare chain.
+    /// Adds rows of one topic. If a count limits it, they replace its oldest rows. In cluster version 10, `may_be_repeated` selects those
+    /// that move to the spare chain.
     pub(super) fn add_to_topic(
         &mut self,
         owner: &Owner,
         rows: &[IdRow],
-        ids_max: usize,
+        ids_max: Option<usize>,
         mut may_be_repeated: impl FnMut(&IdRow) -> bool,
     ) {
         // Cache misses are most of the cost of an id, so the loads for several ids overlap.
         let has_several = rows.len() > 1;
         rows.iter().filter(|_| has_several).for_each(|row| self.rows.preload(row.key));
         let added = self.append(owner, rows.iter().copied());
-        let is_limited = self.pool_of_owner(owner) == DEFAULT_POOL;
-        let Some(chain) = self.chains.get_mut(owner).filter(|_| is_limited) else { return };
+        let pool = self.pool_of_owner(owner);
+        let count_max =
+            self.rule_of(pool).map_or(ids_max, |rule| rule.age_ns.is_none().then_some(rule.reserve as usize));
+        let Some(count_max) = count_max else { return };
+        let Some(chain) = self.chains.get_mut(owner) else { return };
 
         // After the limit was lowered, the chain shrinks twice as fast as it grows.
-        let replaced = chain.count.saturating_sub(ids_max).min(2 * added);
+        let replaced = chain.count.saturating_sub(count_max).min(2 * added);
         let oldest = self.rows.iter(*chain).take(if has_several { replaced } else { 0 });
         oldest.for_each(|row| self.rows.preload(row.key));
-        self.pools[DEFAULT_POOL].size -= replaced;
+        self.pools[pool].size -= replaced;
         for _ in 0..replaced {
             let row = self.rows.pop(chain);
-            if may_be_repeated(&row) {
+            if ids_max.is_some() && may_be_repeated(&row) {
                 self.rows.push(&mut self.spare, row);
             } else {
                 self.forgotten_ns = self.forgotten_ns.max(Some(row.log_time_ns));
@@ -285,21 +283,25 @@ impl IdTable {
         }
     }
 
-    fn forget_old(&mut self, ids_max: usize, now_ns: u64) {
-        for _ in 0..self.spare.count.saturating_sub(ids_max).min(4 * FORGOTTEN_PER_ENTRY_MAX) {
+    fn forget_old(&mut self, ids_max: Option<usize>, now_ns: u64) {
+        for _ in 0..4 * FORGOTTEN_PER_ENTRY_MAX {
+            let is_old = || now_ns - self.rows.first(&self.spare).log_time_ns >= self.rules.age_ns;
+            if self.spare.count == 0 || !ids_max.map_or_else(is_old, |max| self.spare.count > max) {
+                break;
+            }
             let row = self.rows.pop(&mut self.spare);
             self.note_forgotten(DEFAULT_POOL, &row);
         }
+        self.has_overdue_rows = false;
         for pool in 0..self.pools.len() {
+            let Some(age_ns) = self.age_of(pool) else { continue };
             // Transactions have several rows, so this is more than the limit of one topic.
-            let kept = if pool == DEFAULT_POOL { (2 * ids_max).min(self.limit_of(pool) / 2) } else { 0 };
-            let age_ns = self.age_of(pool);
+            let kept = ids_max.map_or(KEPT_ROWS, |max| 2 * max).min(self.limit_of(pool) / 2);
+            let kept = if pool == DEFAULT_POOL { kept } else { 0 };
             let is_old = |row: &IdRow| now_ns - row.log_time_ns >= age_ns;
-            for _ in 0..FORGOTTEN_PER_ENTRY_MAX {
-                if self.pools[pool].size <= kept || !self.forget_oldest(pool, is_old) {
-                    break;
-                }
-            }
+            let has_more = (0..FORGOTTEN_PER_ENTRY_MAX)
+                .all(|_| self.pools[pool].size > kept && self.forget_oldest(pool, is_old));
+            self.has_overdue_rows |= has_more && self.pools[pool].size >= self.first_limit_of(pool) / 10 * 9;
         }
     }
 
@@ -324,6 +326,7 @@ impl IdTable {
                 let Reverse(ChainStart { owner, .. }) = PeekMut::pop(start);
                 *size -= owner.size();
                 self.chains.remove(&owner);
+                self.paces.remove(&owner);
             }
             break row;
         };

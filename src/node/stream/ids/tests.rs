@@ -5,7 +5,8 @@ use tercet_core::base::ids::{Offset, ProducerId, Sequence};
 use tercet_core::base::prng::Prng;
 use tercet_core::entry::{IdRules, TopicAndId};
 
-use super::table::{DEFAULT_POOL, Owner};
+use super::owner::Owner;
+use super::table::DEFAULT_POOL;
 use super::{CountLimits, IdLimits, IdRow, IdTable, IdsEnd, PendingIds, id_key};
 
 fn row(id: u64, offset: u64, producer: ProducerId) -> IdRow {
@@ -22,13 +23,13 @@ fn offsets(table: &IdTable) -> Vec<u64> {
 /// A table in which ids last for 100 ns. Each entry takes 1 ns, and has one id that equals its offset.
 struct Timed {
     table: IdTable,
-    ids_max: usize,
+    ids_max: Option<usize>,
     last: u64,
     now_ns: u64,
 }
 
 impl Timed {
-    fn new(ids_max: usize) -> Self {
+    fn new(ids_max: Option<usize>) -> Self {
         let mut table = IdTable::default();
         table.set_rules(&IdRules { age_ns: 100, total: 10_000, rules: Vec::new() });
         Self { table, ids_max, last: 0, now_ns: 0 }
@@ -60,8 +61,8 @@ impl Timed {
 }
 
 #[test]
-fn busy_topic_loses_only_its_own_ids() {
-    let mut timed = Timed::new(3);
+fn busy_topic_of_version_10_loses_its_own_ids() {
+    let mut timed = Timed::new(Some(3));
     timed.add("transfers", 2, false);
     timed.add("orders", 90, false);
     assert_eq!(offsets(&timed.table), [1, 2, 90, 91, 92]);
@@ -69,7 +70,7 @@ fn busy_topic_loses_only_its_own_ids() {
 
 #[test]
 fn old_ids_stay_while_the_table_is_small() {
-    let mut timed = Timed::new(2);
+    let mut timed = Timed::new(Some(2));
     ["a", "b", "c", "d", "e", "f"].into_iter().for_each(|topic| timed.add(topic, 1, false));
     timed.pass(93);
     assert_eq!(offsets(&timed.table), [1, 2, 3, 4, 5, 6]);
@@ -81,7 +82,7 @@ fn old_ids_stay_while_the_table_is_small() {
 
 #[test]
 fn rule_takes_over_rows_and_keeps_its_time() {
-    let mut timed = Timed::new(2);
+    let mut timed = Timed::new(Some(2));
     timed.add("pay.eu", 2, false);
     timed.set_rule("pay.*", 500);
     timed.add("pay.eu", 3, false);
@@ -94,15 +95,38 @@ fn rule_takes_over_rows_and_keeps_its_time() {
 
 #[test]
 fn last_ids_of_a_silent_producer_become_spare() {
-    let mut timed = Timed::new(2);
+    let mut timed = Timed::new(Some(2));
     timed.add("orders", 5, true);
     timed.add("orders", 20, false);
     assert_eq!(offsets(&timed.table), [2, 3, 24, 25]);
 }
 
 #[test]
+fn only_a_rule_limits_ids_by_count() {
+    let mut timed = Timed::new(None);
+    let mut rules = timed.table.rules.clone();
+    rules.limit_by_count("clicks", 2);
+    timed.table.set_rules(&rules);
+    timed.add("orders", 5, true);
+    timed.add("clicks", 5, true);
+    timed.pass(1000);
+    assert_eq!(offsets(&timed.table), [1, 2, 3, 4, 5, 9, 10]);
+}
+
+#[test]
+fn spare_ids_last_their_time_after_the_upgrade() {
+    let mut timed = Timed::new(Some(2));
+    timed.add("orders", 4, true);
+    timed.ids_max = None;
+    timed.pass(95);
+    assert_eq!(offsets(&timed.table), [1, 2, 3, 4]);
+    timed.pass(2);
+    assert_eq!(offsets(&timed.table), [3, 4]);
+}
+
+#[test]
 fn checkpoint_ignores_later_ids() {
-    let mut timed = Timed::new(10);
+    let mut timed = Timed::new(Some(10));
     timed.set_rule("c", 40);
     let add =
         |timed: &mut Timed| ["a", "b", "c"].into_iter().for_each(|topic| timed.add(topic, 3, topic == "a"));

@@ -204,9 +204,13 @@ impl Producers {
         self.table.ids.is_complete
     }
 
-    /// The committed limit for the ids of one topic.
+    /// The committed limit for the ids of one topic without a rule.
     pub fn ids_max(&self) -> u32 {
-        self.table.log_state.ids_max.unwrap_or(self.table.log_state.names_max)
+        let state = &self.table.log_state;
+        match state.has_id_times {
+            true => self.id_usage().rules().unreserved(),
+            false => state.ids_max.unwrap_or(state.names_max),
+        }
     }
 
     /// The number of committed producers, expired or not. Equal on all nodes with the same applied index.

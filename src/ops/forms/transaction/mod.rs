@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 pub use self::parse::{JSON_BYTES_MAX, parse};
-use tercet_client::{Cluster, Committed, Error, Event, Timing, Transaction, explain_direct_write};
+use tercet_client::{Cluster, Committed, Error, Event, Timing, Transaction};
 use tercet_core::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
 
 use crate::import::event::id_prefix;
@@ -19,8 +19,6 @@ use crate::import::republished;
 pub struct Stored {
     pub committed: Committed,
     pub warnings: BTreeSet<String>,
-    /// The client library has written these to stderr, which the user of a command sees, but not a client of HTTP.
-    pub logged_warnings: BTreeSet<String>,
 }
 
 pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Stored, Error> {
@@ -34,12 +32,11 @@ pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Stored, Er
         )));
     }
     let committed = cluster.transactions().commit(transaction)?;
-    let mut stored = Stored { committed, warnings: BTreeSet::new(), logged_warnings: BTreeSet::new() };
+    let mut stored = Stored { committed, warnings: BTreeSet::new() };
     // Nothing here reads the timestamps, so they can be zero.
     transaction.with_events(0, |writes| {
         for (event, _) in writes {
             stored.warnings.extend(list_copy_warnings(event).into_iter().map(str::to_owned));
-            stored.logged_warnings.extend(explain_write(event));
         }
     });
     Ok(stored)
@@ -64,14 +61,6 @@ fn list_copy_warnings(event: &Event<'_>) -> Vec<&'static str> {
     let copied = event.attributes.iter().filter(|(name, _)| !is_own(name));
     let copied = Vec::from_iter(copied.map(|(name, value)| ((*name).to_owned(), value.to_vec())));
     republished::list_warnings(event.topic, &copied)
-}
-
-/// The library's warning about a write to a table of timers.
-fn explain_write(event: &Event<'_>) -> Option<String> {
-    match find_row(event) {
-        Some(row) if row.value.is_none() => None,
-        _ => explain_direct_write(event.topic),
-    }
 }
 
 pub fn to_json(committed: &Committed) -> Value {

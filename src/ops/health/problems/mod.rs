@@ -15,7 +15,7 @@ use tercet_core::base::units::{duration_text, show_ns, size_text};
 use tercet_core::entry::Durability;
 use tercet_core::protocol::client::NodeRole;
 
-use super::archive::{check_archive, check_restore_rule};
+use super::archive::{check_archive, check_erasures, check_restore_rule};
 use super::archive_writes::check_archive_writes;
 use super::security::check_security;
 use super::service::check_service;
@@ -205,6 +205,7 @@ impl<'a> ClusterView<'a> {
         found.extend(check_tables(status, &self.answers));
         found.extend(check_archive(status));
         found.extend(check_restore_rule(status));
+        found.extend(check_erasures(status));
         found.extend(check_archive_writes(status, &self.answers, count_first_site(status)));
         found.extend(self.check_clients(status));
         found.extend(self.check_authorities(status));

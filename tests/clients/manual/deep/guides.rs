@@ -1,9 +1,7 @@
 //! The commands of the README and the guides.
 
-use std::ops::Range;
-
 use super::terminal::{Terminal, programs_dir};
-use crate::cluster::{TestCluster, run, unused_address, wait_for};
+use crate::cluster::{TestCluster, unused_address, wait_for};
 use crate::files::{code_block, code_blocks, find_block, root};
 use crate::install::installed;
 use crate::needs::{Skip, require, skip};
@@ -57,27 +55,6 @@ fn shop() {
     terminal.run("tercet table get").expect_shown();
     terminal.run("tercet ids").expect_part("payments");
     terminal.assert_all_used_except(&["cargo build", "--id event_id"]);
-}
-
-#[test]
-fn imports_leave_the_ids_of_others() {
-    const IDS_MAX: u32 = 200;
-    let cluster = TestCluster::start(1);
-    let with_input = |ids: Range<u32>| {
-        let terminal = Terminal::open("docs/BUILD_AN_APPLICATION.md", &cluster);
-        terminal
-            .write("webhooks.ndjson", &String::from_iter(ids.map(|id| format!("{{\"event_id\":{id}}}\n"))));
-        terminal
-    };
-    run(&["ids", "--max", &IDS_MAX.to_string(), "--servers", &cluster.servers()]).expect_code(0);
-    with_input(0..IDS_MAX / 2).run("--id event_id").expect_part(" 0 of them duplicates");
-    for first in [1000, 2000, 3000] {
-        with_input(first..first + 1000)
-            .shell("tercet publish --topic imports --id event_id < webhooks.ndjson")
-            .expect_part("1000 of 1000")
-            .expect_part(" 0 of them duplicates");
-    }
-    with_input(0..IDS_MAX / 2).run("--id event_id").expect_part("100 of them duplicates");
 }
 
 #[test]

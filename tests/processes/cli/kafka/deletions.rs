@@ -43,12 +43,12 @@ fn deletion_of_release_0_5_is_erased_up_to_its_start() {
     tercet(&cluster, "table put kafka/deleted-topics prices 4").expect_code(0);
     tercet(&cluster, "table put kafka/deleted-topics t 3").expect_code(0);
     cluster.publish("new\n");
-    tercet(&cluster, "topic erase t --offset 2 --yes").expect_code(0);
+    tercet(&cluster, "topic erase t --offset 2 --yes").expect_erased();
     tercet(&cluster, "table put other secret 1").expect_code(0);
-    tercet(&cluster, "topic erase other --key secret --yes").expect_code(0);
+    tercet(&cluster, "topic erase other --key secret --yes").expect_erased();
     let _gateway = Gateway::start_with_all_options(&cluster);
     wait_for("the erasure", || (bodies(&cluster, "t") == ["new"]).then_some(()));
-    assert_eq!(bodies(&cluster, "other"), [""; 0], "an erasure with a later end stays in force");
+    assert_eq!(bodies(&cluster, "other"), [""], "an erasure with a later end hides all but the delete");
     assert_eq!(bodies(&cluster, "prices"), ["3"], "a table keeps its changes");
 }
 
@@ -198,7 +198,7 @@ mod deep {
         }
         drop(gateway);
         publisher.publish(Event::new("stays", "secret").with_attributes(&[("key", b"ada")])).unwrap();
-        tercet(&cluster, "topic erase stays --key ada --yes").expect_code(0);
+        tercet(&cluster, "topic erase stays --key ada --yes").expect_erased();
 
         let read = "subscribe --topic temporary-* --topic stays --until-end";
         assert_eq!(tercet(&cluster, read).text(), "kept\n");

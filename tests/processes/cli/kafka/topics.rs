@@ -53,7 +53,7 @@ fn fetch_leaves_out_what_was_erased_after_the_last_one() {
     });
     client.send(&one_record);
     client.receive(|response| response.take(response.rest().len()).map(drop));
-    tercet(&cluster, "topic erase orders.new --key bob --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders.new --key bob --yes").expect_erased();
     assert_eq!(client.read("orders.new", orders[0].0 + 1, 1), orders[2..]);
 }
 
@@ -65,7 +65,7 @@ fn erased_records_of_the_log_are_not_fetched() {
     let mut client = gateway.connect();
     assert_eq!(client.read("orders.new", 1, 3), orders);
     for key in ["ada", "cyd"] {
-        tercet(&cluster, &format!("topic erase orders.new --key {key} --yes")).expect_code(0);
+        tercet(&cluster, &format!("topic erase orders.new --key {key} --yes")).expect_erased();
     }
     assert_eq!(client.read("orders.new", 1, 1), orders[1..2]);
     assert_eq!(client.fetch("orders.new", orders[1].0 + 1).expect("an answer").0, []);
@@ -232,7 +232,7 @@ fn erased_topic_does_not_exist() {
     let mut client = gateway.connect();
     for key in ["bob", "ada"] {
         assert_eq!(client.look_up("orders.new"), Ok(()));
-        tercet(&cluster, &format!("topic erase orders.new --key {key} --yes")).expect_code(0);
+        tercet(&cluster, &format!("topic erase orders.new --key {key} --yes")).expect_erased();
     }
     assert!(!client.list_topics().contains(&"orders.new".to_owned()));
     assert_eq!(client.look_up("orders.new"), Err(3));
@@ -246,7 +246,7 @@ fn latest_offset_does_not_fall_after_an_erasure() {
     let mut gateway = Gateway::start(&cluster);
     let latest = gateway.connect().list_offset("orders.new", -1);
     assert_eq!(latest, Ok(orders[1].0 as i64 + 1));
-    tercet(&cluster, "topic erase orders.new --key bob --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders.new --key bob --yes").expect_erased();
     gateway.restart();
     assert!(gateway.connect().list_offset("orders.new", -1).unwrap() >= latest.unwrap());
     assert_eq!(gateway.kcat("-C -t orders.new -e", "").lines().count(), 1);

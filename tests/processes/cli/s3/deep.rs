@@ -169,7 +169,7 @@ fn bucket_serves_each_command_and_keeps_a_previous_backup() {
         .expect_line("is not empty");
     run_at(url, &format!("log dump --data-dir {ADDRESS}")).expect_code(0);
 
-    tercet(&cluster, "topic erase orders --key erased-order --yes").expect_code(0);
+    tercet(&cluster, "topic erase orders --key erased-order --yes").expect_erased();
     tercet(&cluster, "topic keep fills --stop --yes").expect_code(0);
     let previous = format!("{ADDRESS}/previous-1");
     assert_eq!(update(url, &cluster).json()["previous_backups"], json!([previous]));

@@ -137,7 +137,7 @@ fn corrected_request_is_refused_without_the_log() {
     }
     assert_eq!(post("&producer=p&sequence=1", "a", "order"), 200);
     // Now the node can't know whether an id is new or forgotten.
-    run(&["ids", "--max", "1", "--servers", &cluster.servers()]).expect_code(0);
+    cluster.forget_ids("t");
     assert_eq!([post("", "b", "order"), post("&producer=p&sequence=1", "a", "order")], [200, 409]);
     assert_eq!(post("&producer=p&sequence=1", "a", "other order"), 422);
 }

@@ -41,17 +41,20 @@ fn deleted_start_time_is_an_error() {
 }
 
 #[test]
-fn wrong_clock_is_an_error() {
+fn search_passes_an_event_from_the_future() {
     let mut cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
     archive_with_wrong_clock(&mut cluster, "+1h");
     archive_orders(&cluster, &["bob"]);
     let time = format_now();
+    archive_orders(&cluster, &["cyd"]);
     let web = Web::start(&cluster, &[]);
-    for query in ["from", "until_time", "last=5&from"] {
-        let (status, text) = web.get(&format!("/v1/events?topic=orders.*&{query}={time}"));
-        assert!(status == 409 && text.contains("clock was wrong"), "{query}: {text}");
+    for query in ["from", "last=5&from"] {
+        assert_eq!(web.bodies(&format!("/v1/events?topic=orders.*&{query}={time}")), ["order of cyd"]);
     }
+    let answer = web.send("GET", &format!("/v1/events?topic=orders.*&until_time={time}"), &[], b"");
+    let last = BufReader::new(answer.into_body().into_reader()).lines().map_while(Result::ok).last();
+    assert!(last.as_ref().is_some_and(|line| line.contains("clock was wrong")), "{last:?}");
 }
 
 #[test]
@@ -145,7 +148,7 @@ fn watcher_does_not_pass_an_erased_delete() {
         BufReader::new(answer.into_body().into_reader()).lines().next().expect("a line").expect("a text")
     };
     assert!(read_first_line().contains(r#""delete""#));
-    tercet(&cluster, "topic erase users --key ada --yes").expect_code(0);
+    tercet(&cluster, "topic erase users --key ada --yes").expect_erased();
     assert!(read_first_line().contains("forget all rows"));
 }
 
@@ -154,6 +157,7 @@ fn mixed_read_is_continued_in_the_archive() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
     archive_orders(&cluster, &["ada", "bob"]);
+    cluster.wait_unreadable("prices", 4);
     let web = Web::start(&cluster, &[]);
     let path = "/v1/events?topic=orders.*&topic=prices";
     for more in ["", "&last=5"] {
@@ -179,16 +183,29 @@ fn mixed_read_is_continued_in_the_archive() {
 }
 
 #[test]
-fn end_without_a_leader_needs_a_single_node() {
+fn search_is_complete_unless_it_may_be_partial() {
+    let cluster = TestCluster::start(1);
+    let lines = Vec::from_iter((0..32).map(|number| format!("{number:02}").repeat(300_000)));
+    cluster.publish(lines.join("\n"));
+    let web = Web::start(&cluster, &[]);
+    let search = |query: &str| web.bodies(&format!("/v1/events?topic=t&{query}"));
+    assert!(search("last=20") == lines[12..]);
+    // These don't fit into the memory of a search.
+    assert!(search("last=31") == lines[1..]);
+    assert!(search("first=31") == lines[..31]);
+    let newest = search("last=20&partial=true");
+    assert!((1..=14).contains(&newest.len()) && lines.ends_with(&newest));
+}
+
+#[test]
+fn end_of_the_log_needs_a_leader() {
     let mut cluster = TestCluster::start(2);
     publish_names(&cluster, &["a"]);
     cluster.wait_in_sync();
     cluster.nodes[1].kill();
     let web = Web::start(&cluster, &[]);
-    assert_eq!(web.get("/v1/events").0, 503);
-    let read = |servers: &str| crate::cluster::run(&["subscribe", "--until-end", "--servers", servers]);
-    assert_eq!(read(&cluster.servers()).expect_code(3).text(), "");
-    assert_eq!(read(&cluster.server(0)).expect_code(0).expect_line("no leader within").text(), "a\n");
+    assert_eq!([web.get("/v1/events").0, web.get("/v1/events?last=1").0], [503; 2]);
+    assert_eq!(web.bodies("/v1/events?follow=true&until_offset=2"), ["a"]);
 }
 
 #[test]

@@ -107,3 +107,17 @@ fn many_outputs_lose_only_a_large_tracestate() {
     consumer.flush().unwrap();
     assert_eq!(read_trace(&cluster)[1..], vec![json!(["1", first, null]); 600]);
 }
+
+#[test]
+fn trace_is_found_under_any_case_of_its_name() {
+    let cluster = TestCluster::start(1);
+    let mut publisher = client(&cluster).anonymous_publisher().expect("a leader");
+    for name in ["traceparent", "TraceParent", "other"] {
+        let parent = parent(1);
+        publisher
+            .publish(Event::new("t", name).with_attributes(&[(name, parent.as_bytes())]))
+            .expect("a leader");
+    }
+    let bodies = Vec::from_iter(read_trace(&cluster).iter().map(|event| event[0].clone()));
+    assert_eq!(bodies, ["traceparent", "TraceParent"]);
+}

@@ -234,7 +234,7 @@ fn name_of_a_timer_is_not_its_key() {
 }
 
 #[test]
-fn restored_cluster_is_reported_for_each_condition() {
+fn conditions_work_after_a_restore() {
     check_restore_after_read("/v1/tables/t/k");
     check_restore_after_read("/v1/events?topic=t");
 }
@@ -250,29 +250,23 @@ fn check_restore_after_read(path: &str) {
 
     let input =
         json!({ "require": [{ "table": "t", "key": "k", "offset": 1 }], "events": [send("other", "")] });
-    let (status, answer) = doors.web.post(PATH, input.to_string());
-    assert!(status == 400 && answer.to_string().contains("was restored"), "{answer}");
     let revalidate = || read(doors.web.send("GET", "/v1/tables/t/k", &[("If-None-Match", "\"1\"")], b"")).0;
-    // A reader of the old cluster fails first.
-    assert_eq!(wait_for("a new connection", || Some(revalidate()).filter(|status| *status < 400)), 200);
-    let (status, answer) = read(doors.web.send("PUT", "/v1/tables/t/k", &[("If-Match", "\"1\"")], b"new"));
-    assert!(status == 400 && answer.contains("was restored"), "{answer}");
-    let timer = with_id(&[json!({ "send": { "topic": "due", "body": "", "after": "1h", "name": "n" } })]);
-    doors.run(&timer, &[]).expect_code(0);
-    let tag = format!("\"{}\"", client(&doors.cluster).last_offset().expect("a leader").expect("the timer"));
-    let (status, answer) =
-        read(doors.web.send("DELETE", "/v1/timers?topic=due&name=n", &[("If-Match", &tag)], b""));
-    assert!(status == 400 && answer.contains("was restored"), "{answer}");
+    // A client of the old cluster fails first.
+    assert_eq!(wait_for("a new connection", || Some(revalidate()).filter(|status| *status < 400)), 304);
+    assert_eq!(doors.web.post(PATH, input.to_string()).0, 200);
+    let put = || read(doors.web.send("PUT", "/v1/tables/t/k", &[("If-Match", "\"1\"")], b"new")).0;
+    assert_eq!([put(), put()], [200, 412]);
 }
 
 #[test]
-fn both_doors_give_each_warning_once() {
+fn both_doors_refuse_a_put_to_timers() {
     let doors = Doors::open(TestCluster::start(1));
     let put = |table: &str| json!({ "put": { "table": table, "key": "k", "value": "" } });
     let input = json!({ "events": [put("t"), put("tercet.later.t")] }).to_string();
-    for text in [doors.run(&input, &[]).expect_code(0).stderr, doors.web.post(PATH, &input).1.to_string()] {
-        assert_eq!(text.matches("only for timers").count(), 1, "{text}");
+    for text in [doors.run(&input, &[]).expect_code(2).stderr, doors.web.post(PATH, &input).1.to_string()] {
+        assert!(text.contains("only for timers"), "{text}");
     }
+    assert_eq!(client(&doors.cluster).last_offset().expect("a leader"), None);
 }
 
 #[test]

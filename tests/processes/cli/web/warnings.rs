@@ -27,11 +27,11 @@ fn assert_warns(answer: &Value, parts: &[&str]) {
 fn failed_upload_has_the_warnings_of_stored_lines() {
     let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &["--allow-publish"]);
-    let lines = format!("{}\n{}\n", copied_row("totals"), json!({ "topic": "tercet.later.t", "body": "" }));
+    let lines = format!("{}\n", copied_row("totals"));
     for (last_line, expected) in [("", 200), ("no event\n", 400)] {
         let (status, answer) = web.post("/v1/events", lines.clone() + last_line);
         assert_eq!(status, expected, "{answer}");
-        assert_warns(&answer, &["events of a table", "only for timers"]);
+        assert_warns(&answer, &["events of a table"]);
     }
 }
 

@@ -99,6 +99,22 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "erased-timers",
+        about: "rows and timers are erased, and the leader dies before it has deleted them",
+        adjust: delete_soon_under_little_load,
+        script: Some(kill_leaders_at_erasures),
+        reaches: &[rare::SWEEP_INTERRUPTED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "topic-changes",
+        about: "the program of a consumer adds and drops a topic",
+        adjust: |plan| plan.publishers.truncate(1),
+        script: Some(|cluster| cluster.run_checks(Kind::TopicChanger, 20, rare::TOPICS_CHANGED)),
+        reaches: &[rare::TOPICS_CHANGED],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "late-parts",
         about: "events are erased while snapshots of the tables are written across segments",
         adjust: |plan| {
@@ -243,6 +259,28 @@ impl Cluster {
         self.advance(self.now_ns() + PATIENCE_NS, &is_true)?;
         if is_true(self) { Ok(()) } else { Err(Violation::new(promise, what)) }
     }
+}
+
+fn kill_leaders_at_erasures(cluster: &mut Cluster) -> Result<(), Violation> {
+    // The newest erasure that the leader has appended.
+    let find_newest = |cluster: &Cluster| {
+        let leader = cluster.nodes[cluster.leading_place()?].serving()?;
+        Some(leader.batcher.configurations().newest().archive.newest_erasure()?.since)
+    };
+    cluster.reach_leader()?;
+    cluster.add_checker(Kind::TimerEraser);
+    let mut last = None;
+    for _ in 0..5 {
+        cluster.reach("another erasure", |cluster| find_newest(cluster) > last)?;
+        last = find_newest(cluster);
+        let leader = cluster.leading_place().expect("it has the erasure");
+        let now_ns = cluster.now_ns();
+        cluster.nodes[leader].crash(Crash::Killed);
+        cluster.nodes[leader].restart_at_ns = Some(now_ns);
+        cluster.reach_leader()?;
+    }
+    cluster.coverage.count(rare::SWEEP_INTERRUPTED);
+    Ok(())
 }
 
 fn block_archive_of_leader(cluster: &mut Cluster) -> Result<(), Violation> {

@@ -147,25 +147,16 @@ fn publishers_wait_while_disks_are_full() {
         let is_full = || node.stderr().contains("No space left on device").then_some(());
         wait_for("a node with a full disk", is_full);
     }
-    // The leader continues until its last segment is full.
     wait_for("`status` reports the full disks", || {
         let ended = run(&["status", "--servers", &servers]);
-        let expected = "no leader: disk full on nodes 1, 2, 3; 3 of 3 nodes answered";
+        let expected = "the cluster accepts no events: disk full on nodes 1, 2, 3";
         (ended.code == Some(3) && ended.stderr.contains(expected)).then_some(())
     });
     let late = run_with(&["publish", "--servers", &servers, "--topic", "u", "--timeout", "2s"], b"a\n");
     for refused in [impatient.wait(), late] {
         let refused = refused.expect_code(3);
-        assert!(refused.stderr.contains("disk full on nodes 1, 2, 3"), "{}", refused.stderr);
+        assert!(refused.stderr.contains("their problems in `tercet status`"), "{}", refused.stderr);
     }
-    // The shared disk of this machine may also hang for a moment. Then the node names that.
-    let reasons = ["disk full", "no disk write finished for 500 ms"]
-        .map(|reason| format!("no leader: {reason} on this node; 3 of 3 voters reachable"));
-    // One follower may lack the entry that needs a new segment. Then its own disk is not the reason.
-    wait_for("a majority reports its disk", || {
-        let has_logged = |node: &&TestNode| reasons.iter().any(|reason| node.stderr().contains(reason));
-        (cluster.nodes.iter().filter(has_logged).count() >= 2).then_some(())
-    });
     for ballast in &ballasts[..2] {
         fs::remove_file(ballast).unwrap();
     }
@@ -193,7 +184,7 @@ fn status_fails_with_full_disks() {
     let publisher =
         spawn(&["publish", "--servers", &servers, "--topic", "t", "--input", input.to_str().unwrap()]);
     let expected =
-        format!("the cluster cannot commit: disk full on nodes {}, {}", followers[0].id, followers[1].id);
+        format!("the cluster accepts no events: disk full on nodes {}, {}", followers[0].id, followers[1].id);
     wait_for(&expected, || {
         let ended = status();
         (ended.code == Some(3) && ended.stderr.contains(&expected)).then_some(())

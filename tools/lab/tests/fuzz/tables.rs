@@ -35,7 +35,7 @@ pub fn snapshot(bytes: &[u8]) {
     for read in reads {
         assert!(Page::decode(&tables.answer_read(&ClientRead::new(read, TopicFilter::All), 0)).is_some());
     }
-    tables.list_due_rows(ClockTimes::from_fn(|_| Some(u64::MAX)), 0);
+    tables.list_due_rows(ClockTimes::from_fn(|_| Some(u64::MAX)), None, 0);
 
     // An input can have rows twice or out of order, so it can differ from the first snapshot.
     let saved = save(&tables);

@@ -16,7 +16,9 @@ use tercet::protocol::client::{
     ACK_RUNS_MAX, ADDRESS_BYTES_MAX, AdvanceOutcome, COUNTERS_MAX, ClientMessage, EventRun, FILTER_BYTES_MAX,
     PUBLISH_EVENTS_MAX, RequestErrorCode, ServerMessage,
 };
-use tercet::protocol::frame::{Frame, HELLO_FRAME_BYTES_MAX, Protocol, TEXT_BYTES_MAX, kind, split_frame};
+use tercet::protocol::frame::{
+    ERROR_TEXT_BYTES_MAX, Frame, HELLO_FRAME_BYTES_MAX, Protocol, TEXT_BYTES_MAX, kind, split_frame,
+};
 use tercet::protocol::peer::{APPEND_ENTRIES_MAX, decode_peer_frame};
 
 const PAGE: &str = "internals/NETWORK_PROTOCOL.md";
@@ -94,6 +96,21 @@ fn previous_protocol_has_the_released_bytes() {
 }
 
 #[test]
+fn only_the_previous_protocol_shortens_an_error() {
+    let text = &"x".repeat(1000);
+    for (protocol, expected) in [(Protocol::Current, 1000), (Protocol::Previous, TEXT_BYTES_MAX)] {
+        let error = ServerMessage::RequestError { request_id: 5, code: RequestErrorCode::NotAllowed, text };
+        let mut bytes = Vec::new();
+        protocol.encode_reply(&error, GROUP, &mut bytes);
+        let (frame, _) = split_frame(&bytes).expect("a valid frame").expect("a complete frame");
+        assert_matches!(
+            ServerMessage::decode(frame),
+            Ok(ServerMessage::RequestError { text, .. }) if text.len() == expected
+        );
+    }
+}
+
+#[test]
 fn consumer_of_the_previous_release_ends_at_a_loss() {
     let outcome =
         AdvanceOutcome::Lost { position: Offset(950), skipped: Span::new(Offset(901), Offset(5000)) };
@@ -142,6 +159,7 @@ fn documented_limits_are_correct() {
         ("topic filter", grouped(FILTER_BYTES_MAX)),
         ("address", grouped(ADDRESS_BYTES_MAX)),
         ("text for people", grouped(TEXT_BYTES_MAX)),
+        ("text of `request_error` and `publish_error`", grouped(ERROR_TEXT_BYTES_MAX)),
     ];
     for (what, limit) in rows {
         let row = table.lines().find(|line| line.starts_with(&format!("| {what} |")));

@@ -1,8 +1,8 @@
 //! Decides which program may open a consumer, and which resets and deletions are safe.
 //!
-//! A consumer's state must have exactly the events before its position. A program with fewer topics, or without the state, would move the
+//! A consumer's state must have exactly the events before its position. A program with other topics, or without the state, could move the
 //! position past events that the state never gets. A rewind would add events twice. So the leader refuses both, unless the request
-//! says that an operator wants it: `Rebind` and `Rewind`. `states.rs` protects the rows.
+//! says that an operator wants it: `Rebind` and `Rewind`. `topic_changes.rs` judges the topics, and `states.rs` protects the rows.
 
 use tercet_core::base::ids::Offset;
 use tercet_core::base::limits::STORED_FILTER_BYTES_MAX;
@@ -12,32 +12,59 @@ use tercet_core::entry::{
 };
 use tercet_core::protocol::client::{ConsumerBinding, Opening, RequestErrorCode, ServerMessage};
 
+use super::topic_changes::{Judgement, TopicChange};
 use super::{Publishing, accepts_events};
-use crate::agent::batcher::context::Context;
+use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 
-/// Why a program with the `new` binding must not replace one with the `stored` binding.
-fn explain_mismatch(consumer: &str, stored: Binding<&str>, new: Binding<&str>) -> Option<String> {
-    let reset = format!("tercet consumer reset {}", shell_word(consumer));
-    if stored.table != new.table {
-        let describe = |table: &str| {
-            if table.is_empty() { "no state".to_owned() } else { format!("the state '{table}'") }
-        };
-        return Some(format!(
-            "consumer '{consumer}' has {}, but this program has {}, so a table would lack events; use another name, or `{reset} --state {}`",
-            describe(stored.table),
-            describe(new.table),
-            shell_word(new.table)
-        ));
-    }
-    let (old_topics, new_topics) =
-        TopicFilter::parse_list(stored.filter).zip(TopicFilter::parse_list(new.filter))?;
-    (!new_topics.selects_all_of(&old_topics)).then(|| {
-        let options = String::from_iter(new.filter.split(' ').map(|part| format!(" --topic {}", shell_word(part))));
-        format!(
-            "consumer '{consumer}' reads '{}', so it would skip events with '{}'; use another name, or `{reset}{options}`",
-            stored.filter, new.filter
-        )
+fn explain_other_state(consumer: &str, stored: &str, new: &str) -> String {
+    let describe =
+        |table: &str| if table.is_empty() { "no state".to_owned() } else { format!("the state '{table}'") };
+    format!(
+        "consumer '{consumer}' has {}, but this program has {}, so a table would lack events; use another name, or `tercet consumer \
+         reset {} --state {}`",
+        describe(stored),
+        describe(new),
+        shell_word(consumer),
+        shell_word(new)
+    )
+}
+
+fn explain_judgement(judgement: Judgement, change: &TopicChange) -> Result<(), Refusal<RequestErrorCode>> {
+    let TopicChange { consumer, old_filter, new_filter } = change;
+    let options =
+        String::from_iter(new_filter.split(' ').map(|part| format!(" --topic {}", shell_word(part))));
+    let reset = format!("`tercet consumer reset {}{options}`", shell_word(consumer));
+    let (code, problem) = match judgement {
+        Judgement::Harmless => return Ok(()),
+        Judgement::Searching => (
+            RequestErrorCode::NotReady,
+            "the leader still searches the events of the other topics".to_owned(),
+        ),
+        Judgement::HasPassed(offset) => (
+            RequestErrorCode::NotAllowed,
+            format!(
+                "it has passed events of the added topics, first at offset {offset}; to get them, use another name. To skip them, run {reset}"
+            ),
+        ),
+        Judgement::HasPassedDeleted(offset) => (
+            RequestErrorCode::NotAllowed,
+            format!(
+                "it can lack events of the added topics, which retention has deleted from offset {offset} on. To skip them, run {reset}"
+            ),
+        ),
+        Judgement::Drops(offset) => (
+            RequestErrorCode::NotAllowed,
+            format!(
+                "it would skip events of the dropped topics, such as that at offset {offset}; use another name, or run {reset}"
+            ),
+        ),
+    };
+    Err(Refusal {
+        code,
+        text: format!(
+            "consumer '{consumer}' reads '{old_filter}', and this program '{new_filter}': {problem}"
+        ),
     })
 }
 
@@ -75,7 +102,12 @@ impl Publishing {
                 let binding = bind(filter, table);
                 // In the entry, offset zero keeps the stored position.
                 let open = OpenProducer { binding, ..reset(Offset::ZERO, Passing::NONE) };
-                self.check_program(name, binding).map(|()| self.open_consumer(reply_to, open, cx))
+                self.check_program(name, binding).map(|()| {
+                    match self.check_topics(name, binding.filter, cx) {
+                        Ok(()) => self.open_consumer(reply_to, open, cx),
+                        Err(Refusal { code, text }) => cx.refuse(reply_to, code, &text),
+                    }
+                })
             }
             Opening::Create { position, passing, is_shared, filter, table } => {
                 let binding = bind(filter, table);
@@ -129,10 +161,40 @@ impl Publishing {
     fn check_program(&mut self, name: &str, binding: Binding<&str>) -> Result<(), String> {
         self.check_new_binding(name, binding)?;
         let stored = self.producers.find(name).map(|known| self.producers.binding_of(known.id));
-        let mismatch = stored
-            .filter(|stored| stored.is_protected)
-            .and_then(|stored| explain_mismatch(consumer_of(name), stored, binding));
-        mismatch.map_or(Ok(()), Err)
+        match stored.filter(|stored| stored.is_protected && stored.table != binding.table) {
+            Some(stored) => Err(explain_other_state(consumer_of(name), stored.table, binding.table)),
+            None => Ok(()),
+        }
+    }
+
+    fn check_topics(
+        &mut self,
+        name: &str,
+        filter: &str,
+        cx: &Context,
+    ) -> Result<(), Refusal<RequestErrorCode>> {
+        let Some(known) = self.producers.find(name) else { return Ok(()) };
+        let stored = self.producers.binding_of(known.id);
+        let filters = TopicFilter::parse_list(stored.filter).zip(TopicFilter::parse_list(filter));
+        let differ =
+            filters.is_some_and(|(old, new)| !(old.selects_all_of(&new) && new.selects_all_of(&old)));
+        if !stored.is_protected || !differ {
+            return Ok(());
+        }
+        let change = TopicChange {
+            consumer: consumer_of(name).to_owned(),
+            old_filter: stored.filter.to_owned(),
+            new_filter: filter.to_owned(),
+        };
+        let position =
+            known.consumer.unwrap_or_default().position.max(self.programs.requested_position_of(known.id));
+        let judgement = match position {
+            // An uncommitted reset, or an entry of the previous leader, can have a later position.
+            _ if !cx.has_applied_own_term() || self.producers.is_changing(known.id) => Judgement::Searching,
+            Offset::ZERO => Judgement::Harmless,
+            _ => self.topic_changes.judge(change.clone(), position, cx.now_ns),
+        };
+        explain_judgement(judgement, &change)
     }
 
     fn check_reset(&self, name: &str, position: Offset) -> Result<(), String> {
@@ -197,25 +259,5 @@ impl Publishing {
         let binding =
             Box::new(ConsumerBinding { filter: filter.into(), table: table.into(), takes_retries, replays });
         cx.answer(connection, &ServerMessage::Binding { request_id, binding });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Binding, explain_mismatch};
-
-    #[test]
-    fn program_needs_the_state_and_all_topics() {
-        let is_refused = |stored, (filter, table)| {
-            let stored = Binding { filter: stored, table: "totals", ..Binding::NONE };
-            explain_mismatch("sums", stored, Binding { filter, table, ..Binding::NONE }).is_some()
-        };
-        assert!(!is_refused("refunds sales.new", ("refunds sales.*", "totals")));
-        assert!(!is_refused("sales", ("*", "totals")));
-        assert!(is_refused("refunds sales", ("sales", "totals")));
-        assert!(is_refused("sales.*", ("sales.new", "totals")));
-        assert!(is_refused("tercet.later.sales", ("*", "totals")));
-        assert!(is_refused("sales", ("sales", "")));
-        assert!(is_refused("sales", ("sales", "other")));
     }
 }

@@ -1,4 +1,5 @@
-//! The leader deletes the rows that are due, and adds their delayed events. `batcher/timers.rs` describes the whole way of a timer.
+//! The leader deletes the rows that are due, and adds their delayed events. `batcher/timers.rs` describes the whole way of a timer. Erased
+//! rows take the same way (`sweeps.rs`).
 //!
 //! The tables run on another thread, so their list of due rows can be outdated when it arrives: a client may have renewed a lock. So the
 //! leader records which rows change while its question is open, and skips those. This file changes that record, seals the open batch, and
@@ -12,14 +13,16 @@ use std::collections::BTreeSet;
 use tercet_core::base::ids::{Epoch, Offset, Sequence};
 use tercet_core::base::service::ServiceKind;
 use tercet_core::entry::{
-    ClockTimes, DueClock, EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER, checked_events,
-    delayed_attributes, set_sequences, target_topic,
+    ArchiveRules, ClockTimes, DueClock, EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER,
+    checked_events, delayed_attributes, set_sequences, target_topic,
 };
 
 use super::rows::hash_of;
+use super::sweeps::Sweeps;
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::PublishFrame;
+use crate::agent::service::{DueRows, Sweep};
 use crate::tables::Expiry;
 
 /// The question of this leader to its tables. At most one is open.
@@ -30,13 +33,20 @@ pub(super) struct ExpiryQuery {
     /// The question was asked, and its answer is neither used nor given up.
     is_open: bool,
     /// The due rows, from their arrival until the log has capacity for their deletes.
-    answer: Option<Vec<Expiry>>,
+    answer: Option<DueRows>,
     /// The hashes of the rows that the leader has taken since the question. The answer may have older versions of them.
     changed: BTreeSet<u64>,
+    sweeps: Sweeps,
 }
 
 impl ExpiryQuery {
-    pub(super) fn close(&mut self) {
+    /// The leadership has begun or ended.
+    pub(super) fn restart(&mut self) {
+        self.close();
+        self.sweeps = Sweeps::default();
+    }
+
+    fn close(&mut self) {
         self.is_open = false;
         self.answer = None;
         self.changed.clear();
@@ -59,6 +69,15 @@ impl Publishing {
         self.due.is_open
     }
 
+    /// As leader: the search for erased rows under these rules, which are the newest. `None`: all such rows are deleted.
+    pub fn follow_sweep(&mut self, rules: &ArchiveRules) -> Option<&Sweep> {
+        // The open question doesn't know the new erasure, so its answer could fire an erased timer.
+        if self.due.sweeps.follow(rules) {
+            self.due.close();
+        }
+        self.due.sweeps.current()
+    }
+
     /// `ask` gets a number, and the last event that the answer must include. It returns false if the tables can't take a question now.
     pub fn ask_due_rows(&mut self, ask: impl FnOnce(u64, Offset) -> bool, cx: &Context) {
         if !self.due.is_open && accepts_events(cx) && self.has_capacity(cx) {
@@ -69,7 +88,7 @@ impl Publishing {
     }
 
     /// Without an answer, the tables have given up the question.
-    pub fn note_due_rows(&mut self, number: u64, answer: Option<Vec<Expiry>>) {
+    pub fn note_due_rows(&mut self, number: u64, answer: Option<DueRows>) {
         if number != self.due.number || !self.due.is_open {
             return;
         }
@@ -87,10 +106,13 @@ impl Publishing {
             return 0;
         }
         assert!(self.due.is_open, "changes of rows are recorded until the answer is used");
-        let mut expiries = self.due.answer.take().unwrap_or_default();
-        expiries.retain(|expiry| now.has_reached(expiry.time) && !self.due.has_changed(expiry));
+        let DueRows { mut expiries, swept_to } = self.due.answer.take().expect("it was just checked");
+        expiries.retain(|expiry| {
+            expiry.time.is_none_or(|time| now.has_reached(time)) && !self.due.has_changed(expiry)
+        });
         self.due.close();
         if expiries.is_empty() {
+            self.due.sweeps.finish_step(swept_to);
             return 1;
         }
         // The sequences of the timers' producer are not tracked, so its events must not share an entry with those of clients.
@@ -98,18 +120,20 @@ impl Publishing {
         let tables = self.producers.stored(ServiceKind::Tables).expect("the tables have answered").id;
         expiries.iter().for_each(|expiry| self.fence_owners(tables, &expiry.events, cx));
         for Expiry { time, mut events } in expiries {
-            let is_early = time.clock == DueClock::Log && cx.log.log_time_ns(cx.now_ns) < time.ns;
+            let is_early = time
+                .is_some_and(|time| time.clock == DueClock::Log && cx.log.log_time_ns(cx.now_ns) < time.ns);
             assert!(!is_early, "the entry of an expiry has at least the row's time");
             if self.push_expiry(&mut events, cx).is_err() {
                 self.seal_batch(cx);
                 if !self.has_capacity(cx) {
-                    break;
+                    return 1;
                 }
                 self.push_expiry(&mut events, cx).expect("a delete and its event fit into an entry");
             }
-            cx.counters.rows_expired.increment();
+            cx.counters.rows_expired.add(time.is_some().into());
         }
         self.seal_batch(cx);
+        self.due.sweeps.finish_step(swept_to);
         1
     }
 

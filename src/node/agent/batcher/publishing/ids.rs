@@ -8,16 +8,19 @@
 //! This file adds events and used-up sequences to the open batch, and records them as uncommitted in the producers' table. It sends or
 //! queues the replies to duplicates. `refuse_frame` serves other files, for frames with or without ids.
 
+use tercet_core::base::clock::NS_PER_S;
 use tercet_core::base::ids::{LogIndex, Offset, Sequence};
+use tercet_core::base::limits::IDS_TOTAL_MAX;
+use tercet_core::base::shell::shell_word;
 use tercet_core::base::units::duration_text;
-use tercet_core::entry::{EventView, checked_events, raw_events};
+use tercet_core::entry::{EventView, IdRules, encode_noop, raw_events, strip_later};
 use tercet_core::protocol::client::{AckKind, PublishErrorCode};
 
 use super::positions::Skip;
-use super::{Publishing, WaitingRequest, ack_run, acknowledge, refuse_events, release};
+use super::{Publishing, WaitingRequest, accepts_events, ack_run, acknowledge, refuse_events, release};
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::PublishFrame;
-use crate::stream::{Admit, FullPool, HashedId, Producers};
+use crate::stream::{Admit, FullPool, HashedId, LargeTopic, Producers};
 
 impl Publishing {
     /// The id of the first event in `bytes`, which are the rest of `frame`.
@@ -33,24 +36,36 @@ impl Publishing {
         bytes: &[u8],
         cx: &mut Context,
     ) -> String {
-        let topic = checked_events(bytes).next().map_or("", |event| event.topic);
+        let rules = self.producers.id_usage().rules();
         let text = match self.hash_id(frame, bytes).and_then(|id| self.producers.find_full_pool(&id)) {
             Some(FullPool::Rule(rule)) => format!(
                 "the rule for '{}' has its {} ids, which must last {}; shorten that time, or reserve more with `tercet ids --topic '{0}' \
                  --max N`",
                 rule.pattern,
                 rule.reserve,
-                duration_text(rule.age_ns)
+                duration_text(rule.age_ns.expect("only a rule with a time refuses ids"))
             ),
             Some(FullPool::Default { limit }) => format!(
-                "the topics without a rule have their {limit} ids, which must last {}; give busy topics a shorter time, for example \
-                 with `tercet ids --topic '{topic}' --for 1m`, or raise `tercet ids --total`",
-                duration_text(self.producers.id_usage().rules().age_ns)
+                "the topics without a rule have their {limit} ids, which must last {}; raise `tercet ids --total`, or shorten that \
+                 time with `tercet ids --for`",
+                duration_text(rules.age_ns)
             ),
+            Some(FullPool::Topic(large)) => explain_large_topic(large, rules, cx.log.log_time_ns(cx.now_ns)),
             None => unreachable!("the caller has found a full pool"),
         };
         self.move_time_on(cx);
         text
+    }
+
+    /// Each entry makes the nodes forget only some ids. After a rule has shortened their time, a refused publisher must not wait for all
+    /// the others, so the leader appends entries until there is space.
+    pub fn hurry_forgetting(&mut self, cx: &mut Context) {
+        if self.producers.id_usage().has_overdue_ids()
+            && cx.log.applied().index == cx.log.last().index
+            && accepts_events(cx)
+        {
+            self.append_request(cx, encode_noop);
+        }
     }
 
     /// Refuses all events of a frame.
@@ -160,6 +175,34 @@ impl Publishing {
             bytes += raw.event_bytes();
         }
     }
+}
+
+/// The first advice keeps the promised time. Only a topic with a large part of all ids is advised a shorter one. That rule leaves a quarter
+/// of the topic's space to the other topics, and a third of its own for a higher rate.
+fn explain_large_topic(LargeTopic { ids, fill_ns }: LargeTopic<'_>, rules: &IdRules, now_ns: u64) -> String {
+    let topic = strip_later(ids.topic);
+    let mut text = format!(
+        "the topic '{topic}' has {} ids, and the cluster has no space to keep more of them for {}",
+        ids.count,
+        duration_text(rules.age_ns)
+    );
+    if rules.total < IDS_TOTAL_MAX {
+        let total = rules.total.saturating_mul(2).min(IDS_TOTAL_MAX);
+        text += &format!(". To give it more memory, run `tercet ids --total {total}`");
+    }
+    if ids.count < rules.unreserved() as usize / 10 {
+        return text + ". Other topics have most of the ids; `tercet ids` shows them";
+    }
+    let longest_ns = now_ns.saturating_sub(ids.oldest_ns).min(fill_ns.unwrap_or(u64::MAX));
+    let in_seconds = |ns: u64| (ns / NS_PER_S).max(1);
+    let advised = in_seconds(longest_ns / 2);
+    format!(
+        "{text}. At this rate, they can last at most {}s. If no event is repeated later than {advised}s, run `tercet ids --topic {} \
+         --for {advised}s --max {}`",
+        in_seconds(longest_ns),
+        shell_word(topic),
+        (ids.count / 4 * 3).max(1),
+    )
 }
 
 /// Counts a new request whose id is known.

@@ -64,6 +64,8 @@ struct Consumer {
     has_request: bool,
     /// The highest position that came with outputs since the consumer was last reset. It may be uncommitted.
     output_position: Offset,
+    /// The same for all requests, also those that were refused.
+    requested_position: Offset,
 }
 
 /// The last program of each consumer. A new leader starts with none.
@@ -81,6 +83,7 @@ impl Programs {
             crashes: Crashes::default(),
             has_request: false,
             output_position: Offset::ZERO,
+            requested_position: Offset::ZERO,
         })
     }
 
@@ -108,8 +111,10 @@ impl Programs {
         suspects: Suspects,
         now_ns: u64,
     ) {
-        let Consumer { program, crashes, has_request, .. } = self.find_or_add(id, connection, now_ns);
+        let Consumer { program, crashes, has_request, requested_position, .. } =
+            self.find_or_add(id, connection, now_ns);
         *has_request = true;
+        *requested_position = position.max(*requested_position);
         // The request's attempts include those that the program has got at its opening.
         crashes.event = None;
         // Late requests of an old connection don't matter.
@@ -128,6 +133,7 @@ impl Programs {
     pub fn note_reset(&mut self, id: ProducerId) {
         if let Some(consumer) = self.all.get_mut(&id) {
             consumer.output_position = Offset::ZERO;
+            consumer.requested_position = Offset::ZERO;
             consumer.program.suspects = Suspects::None;
             consumer.crashes = Crashes::default();
         }
@@ -135,6 +141,11 @@ impl Programs {
 
     pub fn position_of(&self, id: ProducerId) -> Offset {
         self.all.get(&id).map_or(Offset::ZERO, |consumer| consumer.output_position)
+    }
+
+    /// No request to this leader has moved the consumer beyond this position.
+    pub fn requested_position_of(&self, id: ProducerId) -> Offset {
+        self.all.get(&id).map_or(Offset::ZERO, |consumer| consumer.requested_position)
     }
 
     /// Whether a program has sent a position of this consumer to this leader.

@@ -30,11 +30,12 @@ pub fn describe_permissions(limited: Option<&LimitedClient>, topic: &str) -> Arc
 }
 
 impl Retention {
-    /// Finds the first offset from which a client with this filter misses nothing. If `unix_ns` isn't zero, the reader searches that time.
-    pub fn handle_start_question(&self, filter: Option<&str>, unix_ns: u64) -> Handled {
+    /// Finds the first offset from which a client with this filter misses nothing. If `unix_ns` isn't zero, the reader searches that time,
+    /// from `search_start` on.
+    pub fn handle_start_question(&self, filter: Option<&str>, unix_ns: u64, search_start: Offset) -> Handled {
         let log_start = self.log_start().offset;
         let first = filter.map_or(NEVER, |filter| self.archives.rules.find_start(filter, Offset::ZERO));
-        let span = Span::new(first.min(log_start), log_start);
+        let span = Span::new(first.max(search_start).min(log_start), log_start);
         if unix_ns == 0 || span.is_empty() {
             Handled::Answer(ArchiveAnswer::Start { offset: span.first, is_complete: span.first == Offset(1) })
         } else {
@@ -51,7 +52,7 @@ impl Retention {
         let steps = facts.producers.clock_steps();
         let last_readable = facts.log.readable().last_offset;
         let recorded = Span::new(steps.first_recorded().unwrap_or(last_readable), last_readable.next());
-        match steps.find(question) {
+        match steps.find_after_start(question) {
             None if first_stored < recorded.first => {
                 Handled::Query(ArchiveQuery::ClockStep { question, recorded })
             }
@@ -93,6 +94,16 @@ impl Retention {
             },
         };
         Handled::Answer(ArchiveAnswer::Stored { answer })
+    }
+
+    /// Where the stored events of this filter begin, and which missing events follow.
+    pub fn find_all_stored(&self, filter: &str) -> Stored {
+        let rules = &self.archives.rules;
+        let log_start = self.log_start().offset;
+        match rules.keeps_any_from(filter) < log_start {
+            true => rules.find_stored(filter, Offset(1), log_start),
+            false => Stored { first: log_start.max(Offset(1)), ..Stored::default() },
+        }
     }
 
     pub fn describe_archive(&self, limited: Option<&LimitedClient>, facts: &Facts<'_>) -> ArchiveAnswer {

@@ -1,8 +1,8 @@
-//! Plans a reserve of disk space, so that an operator can still delete kept events when the archive has filled the disks.
+//! Plans a reserve of disk space, so that an operator can still delete events when the disks are full.
 //!
-//! Each node with rules has a [reserve](crate::log::ReservePlan). A node that can't keep all of it is *short*, and reports a full disk
-//! while its log still has space. Unless a majority has its whole reserve, the leader takes no events. So it keeps leading, and can commit
-//! a change of the rules. Then each archive borrows the reserve, to write its files again without the removed events.
+//! Each node has a [reserve](crate::log::ReservePlan). A node that can't keep all of it is *short*, and reports a full disk while its log
+//! still has space. Unless a majority has its whole reserve, the leader takes no events. So it keeps leading, and can commit a trim or a
+//! change of the rules. Then each archive borrows the reserve, to write its files again without the removed events.
 
 use tercet_core::base::clock::NS_PER_S;
 
@@ -16,7 +16,7 @@ const LOAN_NS: u64 = 10 * NS_PER_S;
 /// The time between two attempts to complete the reserve.
 const RETRY_NS: u64 = NS_PER_S;
 
-/// What a node knows when its archive has reported.
+/// What a node knows of its disk.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Needs {
     pub has_rules: bool,
@@ -60,7 +60,7 @@ impl Space {
         let file_count = 1 + archive_files.min(ARCHIVE_FILES_MAX) as usize;
         let plan = match needs.has_rules {
             true => ReservePlan { file_count, borrower: self.choose_borrower(needs, now_ns) },
-            false => ReservePlan::default(),
+            false => ReservePlan { file_count: 1, borrower: None },
         };
         let is_retry_due = self.refusal.is_some() && !needs.is_log_full && now_ns >= self.retry_ns;
         let last_plan = self.plan.replace(plan);
@@ -117,7 +117,7 @@ mod tests {
         let count = |needs| Space::default().update_plan(&needs, 0).unwrap().file_count;
         assert_eq!(count(needs()), 5);
         assert_eq!(count(Needs { archive_bytes: 0, ..needs() }), 1);
-        assert_eq!(count(Needs { has_rules: false, ..needs() }), 0);
+        assert_eq!(count(Needs { has_rules: false, ..needs() }), 1);
     }
 
     #[test]

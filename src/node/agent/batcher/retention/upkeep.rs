@@ -1,6 +1,7 @@
-//! Keeps a cluster with an archive working when disks fail or fill, and takes erased events out of the log's files.
+//! Keeps a cluster working when disks fail or fill, and takes erased events out of the log's files.
 //!
-//! The archive reports at least once a second, and each report starts this work. A cluster that has never had rules has no reports.
+//! The archive reports at least once a second, and each report starts this work. Without rules, only the reserve needs work, and that follows
+//! the updates of the gauges.
 //!
 //! The log is trimmed only after it is archived, and the archive needs space for that. So a full disk would never free itself. `space.rs`
 //! plans a reserve against that, and `archive_transfer.rs` chooses a successor for a leader that can't archive.
@@ -29,8 +30,6 @@ pub struct LocalState {
     pub failure: Option<DiskErrorKind>,
     /// A step has failed since the last report.
     pub has_just_failed: bool,
-    /// `None` until the log writer has reported it.
-    pub segment_bytes: Option<u64>,
     pub is_log_full: bool,
     pub can_append: bool,
     pub is_transfer_requested: bool,
@@ -50,7 +49,7 @@ pub(super) struct Upkeep {
     /// The last request to the log writer to clear erased events out of its files for recycling.
     purge: PurgeRequest,
     extra_trim: Option<ExtraTrim>,
-    /// The size of a segment. `None` while there are no rules, which turns off the checks of disk space in this file.
+    /// The size of a segment. `None` until the log writer has reported it.
     segment_bytes: Option<u64>,
     /// As leader: too few voters have their whole reserve, so the requests of publishers stay in their ring.
     must_events_wait: bool,
@@ -65,7 +64,13 @@ impl Retention {
         self.request_purge(facts);
         self.trim_erased_events(local.can_append, facts);
         // A full log waits during a loan, and the archive can wait for that log. So an old failure must not renew the loan.
-        self.plan_reserve(has_rules, has_just_failed && failure == Some(DiskErrorKind::Full), local, facts);
+        if has_rules {
+            self.plan_reserve_of_archive(
+                has_just_failed && failure == Some(DiskErrorKind::Full),
+                local,
+                facts,
+            );
+        }
         match failure.filter(|_| has_rules && facts.raft.is_leader()) {
             Some(_) if local.is_transfer_requested => {}
             Some(kind) => self.hand_over(kind, facts),
@@ -134,10 +139,15 @@ impl Retention {
         }
     }
 
-    fn plan_reserve(&mut self, has_rules: bool, is_archive_full: bool, local: LocalState, facts: &Facts<'_>) {
-        let LocalState { segment_bytes, is_log_full, .. } = local;
-        self.upkeep.segment_bytes = segment_bytes.filter(|_| has_rules);
-        let Some(segment_bytes) = segment_bytes else {
+    fn plan_reserve(&mut self, needs: &Needs, now_ns: u64) {
+        if let Some(plan) = self.upkeep.space.update_plan(needs, now_ns) {
+            self.actions.push_back(Action::Reserve(plan));
+        }
+    }
+
+    fn plan_reserve_of_archive(&mut self, is_archive_full: bool, local: LocalState, facts: &Facts<'_>) {
+        let is_log_full = local.is_log_full;
+        let Some(segment_bytes) = self.upkeep.segment_bytes else {
             return;
         };
         let Some(own) = self.report_of(facts.node, facts) else {
@@ -148,7 +158,7 @@ impl Retention {
         let can_allow_trim = !is_log_full && own.find_gap(expired.first) < expired.next;
         let mut peer_reports = facts.peers.iter().filter_map(|peer| Some(&peer.archive?.report));
         let needs = Needs {
-            has_rules,
+            has_rules: true,
             archive_bytes: own.bytes,
             segment_bytes,
             is_archive_full,
@@ -159,8 +169,14 @@ impl Retention {
                     && report.bytes.saturating_add(segment_bytes) <= own.bytes
             }),
         };
-        if let Some(plan) = self.upkeep.space.update_plan(&needs, facts.now_ns) {
-            self.actions.push_back(Action::Reserve(plan));
+        self.plan_reserve(&needs, facts.now_ns);
+    }
+
+    /// Plans the reserve of a node without rules. `segment_bytes` is zero until the log writer has reported it.
+    pub fn keep_up_log(&mut self, segment_bytes: u64, is_log_full: bool, facts: &Facts<'_>) {
+        self.upkeep.segment_bytes = (segment_bytes > 0).then_some(segment_bytes);
+        if segment_bytes > 0 && self.rules().rules.is_empty() {
+            self.plan_reserve(&Needs { segment_bytes, is_log_full, ..Needs::default() }, facts.now_ns);
         }
     }
 
@@ -175,7 +191,7 @@ impl Retention {
         self.upkeep.must_events_wait = must_wait;
         if must_wait {
             tracing::warn!(
-                "publishers wait: disk full on too many nodes; free space, or shorten a rule with `tercet topic keep`"
+                "publishers wait: disk full on too many nodes; free space, set a retention, or shorten a rule with `tercet topic keep`"
             );
         } else if facts.raft.is_leader() {
             tracing::info!("the cluster accepts events again");
@@ -203,7 +219,7 @@ impl Retention {
         self.upkeep.space.set_refusal(refusal);
     }
 
-    /// The free space that peers are told. While there are rules, zero bytes mean that the node is short.
+    /// The free space that peers are told. Zero bytes mean that the node is short.
     pub fn report_disk_space(&self, measured: Option<DiskSpace>) -> Option<DiskSpace> {
         let Some(segment_bytes) = self.upkeep.segment_bytes else { return measured };
         let free_bytes = match self.upkeep.space.is_short() {
@@ -212,6 +228,10 @@ impl Retention {
             false => measured.map_or(u64::MAX, |space| space.free_bytes.max(segment_bytes)),
         };
         Some(DiskSpace { free_bytes, segment_bytes })
+    }
+
+    pub const fn segment_bytes(&self) -> Option<u64> {
+        self.upkeep.segment_bytes
     }
 
     pub const fn must_events_wait(&self) -> bool {

@@ -14,8 +14,7 @@ use tercet_core::protocol::client::{QueryOutcome, ServerMessage};
 
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
-use crate::agent::service::{Answer, BatcherServiceRings, Claim, QUERIES_MAX, Query, Question};
-use crate::tables::Expiry;
+use crate::agent::service::{Answer, BatcherServiceRings, Claim, DueRows, QUERIES_MAX, Query, Question};
 
 /// The maximum size of all waiting queries together.
 const BYTES_MAX: usize = 16 << 20;
@@ -54,7 +53,7 @@ pub(super) struct WaitingQueries {
     last_number: u64,
     /// Answers to the leader's conditions, until `publishing` takes them. `due_rows` has the answers about timers.
     verdicts: Vec<Reply<bool>>,
-    due_rows: Vec<Reply<Vec<Expiry>>>,
+    due_rows: Vec<Reply<DueRows>>,
 }
 
 impl WaitingQueries {
@@ -115,7 +114,7 @@ impl WaitingQueries {
         self.verdicts.drain(..)
     }
 
-    pub(super) fn take_due_rows(&mut self) -> impl Iterator<Item = Reply<Vec<Expiry>>> {
+    pub(super) fn take_due_rows(&mut self) -> impl Iterator<Item = Reply<DueRows>> {
         self.due_rows.drain(..)
     }
 

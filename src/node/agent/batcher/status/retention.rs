@@ -31,6 +31,7 @@ impl RetentionGauges {
 
     pub fn show_rules(&self, rules: &ArchiveRules) {
         self.0.archive_rules.set(rules.rules.len() as u64);
+        self.0.erasures.set(rules.erasures.len() as u64);
         self.0.archive_first_offset.set(if rules.rules.is_empty() { 0 } else { rules.first_offset().0 });
     }
 

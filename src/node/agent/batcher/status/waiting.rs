@@ -12,7 +12,7 @@ use tercet_core::metrics::ConsumerGauges;
 use tercet_core::protocol::client::Waiting;
 
 use super::lag::View;
-use crate::agent::rings::commands::{ReplyTo, SearchedConsumer, WaitingSearch};
+use crate::agent::rings::commands::{SearchPurpose, SearchedConsumer, WaitingSearch};
 
 /// The metrics are searched at most this often. A busy log has topic lists for most new events by then.
 const INTERVAL_NS: u64 = 5 * NS_PER_S;
@@ -43,7 +43,7 @@ impl WaitingTimes {
         }
         let names = late.iter().map(|consumer| &*consumer.name);
         (cx.now_ns >= self.next_ns)
-            .then(|| view.plan_search(None, names, cx.log.readable().last_offset.next()))
+            .then(|| view.plan_search(SearchPurpose::Metrics, names, cx.log.readable().last_offset.next()))
     }
 
     /// A search that the reader has not got is due again at once.
@@ -65,7 +65,7 @@ impl WaitingTimes {
 impl View<'_> {
     pub fn plan_search<'n>(
         &self,
-        reply_to: Option<ReplyTo>,
+        purpose: SearchPurpose,
         names: impl Iterator<Item = &'n str>,
         end: Offset,
     ) -> WaitingSearch {
@@ -77,11 +77,20 @@ impl View<'_> {
             let passing = self.retention.readers(self.producers).passing_of(name, u64::MAX);
             // A producer's id is the index of the entry that has created it.
             let created = LogIndex(self.producers.find(name).map_or(0, |known| known.id.0));
-            SearchedConsumer { name: name.to_owned(), created, filter, positions, passing, result }
+            SearchedConsumer {
+                name: name.to_owned(),
+                created,
+                filter,
+                except: None,
+                positions,
+                next: Offset::ZERO,
+                passing,
+                result,
+            }
         };
         let upto = self.cx.log.readable().index;
         let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
-        WaitingSearch { reply_to, consumers: names.map(plan).collect(), upto, end, log_time_ns }
+        WaitingSearch { purpose, consumers: names.map(plan).collect(), upto, end, log_time_ns }
     }
 
     /// `None`: the consumer is unknown, or a partition has no filter or position. If workers have different filters, all of these count.

@@ -6,10 +6,14 @@
 //! Each partition is in the *share* of at most one worker. That worker is offered the partition only when no other worker *holds*
 //! it. After an election, unreported partitions wait for a while, because a worker may still have them from the earlier leader.
 //!
+//! Workers can have different filters during an update of their program. Only one filter gets partitions, because the old program would
+//! pass the first events of a topic that the new one adds. That is the filter of the newest worker, unless another one has more topics.
+//!
 //! A share is the leader's plan. A worker holds a partition from the offer until it reports that it has released the partition. A
 //! worker is *late* if its event is over a second old. All state is in the [`Division`], in memory.
 
 use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet_core::entry::TopicFilter;
 use tercet_core::entry::partitions_in;
 
 /// The partitions of a closed connection wait this long for the restarted program.
@@ -32,6 +36,8 @@ pub struct Report {
     pub is_free: bool,
     /// The offset of its event, if that is over a second old.
     pub late_at: Option<u64>,
+    pub filter_crc: u32,
+    pub started_unix_ns: u64,
 }
 
 #[derive(Debug)]
@@ -39,6 +45,8 @@ struct Worker {
     id: u64,
     report: Report,
     reported_ns: u64,
+    /// `None`: the worker has release 0.6.
+    filter: Option<TopicFilter>,
     /// The partitions that the leader plans for this worker.
     share: u64,
     /// The partitions that the worker has reported, and those that it was offered since.
@@ -47,6 +55,8 @@ struct Worker {
     granted: u64,
     /// The worker came without partitions, and hasn't got its equal part yet.
     is_joining: bool,
+    /// Workers with another filter get the partitions.
+    is_outdated: bool,
     /// The worker's last two reports had the same `late_at`. This matters only while the worker is late.
     is_stuck: bool,
     /// The earliest time at which this worker may take partitions from a late worker again.
@@ -56,6 +66,13 @@ struct Worker {
 impl Worker {
     const fn count(&self) -> u32 {
         self.share.count_ones()
+    }
+
+    /// Whether this worker reads all topics of the other one, and more.
+    fn has_more_topics_than(&self, other: &Self) -> bool {
+        let filters = self.filter.as_ref().zip(other.filter.as_ref());
+        self.report.filter_crc != other.report.filter_crc
+            && filters.is_some_and(|(own, other)| own.selects_all_of(other) && !other.selects_all_of(own))
     }
 
     const fn is_overdue(&self, now_ns: u64) -> bool {
@@ -122,7 +139,7 @@ impl Division {
     }
 
     /// Stores a worker's report, adds the worker if it is new, and updates the shares.
-    pub fn report(&mut self, id: u64, report: Report, now_ns: u64) {
+    pub fn report(&mut self, id: u64, report: Report, filter: &str, now_ns: u64) {
         let place = self.place_of(id).unwrap_or_else(|| {
             // A new worker keeps its partitions, unless they belong to another worker by now.
             let share = report.assigned & report.held & self.all & !self.shares();
@@ -132,10 +149,12 @@ impl Division {
                 // There is no earlier report, so the worker does not count as stuck below.
                 report: Report::default(),
                 reported_ns: now_ns,
+                filter: TopicFilter::parse_list(filter).filter(|_| !filter.is_empty()),
                 share,
                 held: 0,
                 granted,
                 is_joining: share == 0,
+                is_outdated: false,
                 is_stuck: false,
                 next_help_ns: 0,
             });
@@ -154,7 +173,7 @@ impl Division {
         self.unknown = self.unknown & !report.held | lost;
         self.update(now_ns);
         // Only the workers of a shared consumer (`all > 1`) help each other. A standby waits until the active program has gone.
-        if report.is_free && self.all > 1 {
+        if report.is_free && self.all > 1 && !self.workers[place].is_outdated {
             self.help(place, now_ns);
         }
     }
@@ -178,13 +197,16 @@ impl Division {
         if now_ns >= self.unknown_until_ns {
             self.unknown = 0;
         }
+        self.find_outdated();
         let shares = self.shares();
         self.left.retain_mut(|LeftShare { partitions, until_ns }| {
             *partitions &= !shares;
             *partitions != 0 && now_ns < *until_ns
         });
         // A worker without partitions may be the restarted program, so it gets the whole share of a closed connection.
-        for worker in self.workers.iter_mut().filter(|it| it.share == 0 && !it.is_overdue(now_ns)) {
+        for worker in
+            self.workers.iter_mut().filter(|it| it.share == 0 && !it.is_overdue(now_ns) && !it.is_outdated)
+        {
             if self.left.is_empty() {
                 break;
             }
@@ -195,7 +217,7 @@ impl Division {
         for partition in partitions_in(self.all & !self.shares() & !kept) {
             // A worker that hangs has the fewest partitions, but would delay them.
             let rank = |it: &&mut Worker| (it.is_overdue(now_ns), it.report.late_at.is_some(), it.count());
-            let fewest = self.workers.iter_mut().min_by_key(rank);
+            let fewest = self.workers.iter_mut().filter(|it| !it.is_outdated).min_by_key(rank);
             fewest.into_iter().for_each(|worker| worker.share |= 1 << partition);
         }
 
@@ -203,13 +225,31 @@ impl Division {
         if self.unknown == 0 {
             for place in 0..self.workers.len() {
                 let worker = &mut self.workers[place];
-                if !worker.is_overdue(now_ns) && worker.is_joining {
+                if !worker.is_overdue(now_ns) && worker.is_joining && !worker.is_outdated {
                     worker.is_joining = false;
                     self.give_equal_part(place);
                 }
             }
         }
         debug_assert!(self.is_divided(|worker| worker.share), "a partition is in two shares");
+    }
+
+    /// Takes the shares of outdated workers away. They join again when the preferred workers have gone.
+    fn find_outdated(&mut self) {
+        let find_newest = |is_better: &dyn Fn(&Worker) -> bool| {
+            self.workers.iter().filter(|it| is_better(it)).max_by_key(|it| it.report.started_unix_ns)
+        };
+        let candidates = std::iter::successors(find_newest(&|_| true), |last| {
+            find_newest(&|it| it.has_more_topics_than(last))
+        });
+        let preferred_crc = candidates.last().map(|worker| worker.report.filter_crc);
+        for worker in &mut self.workers {
+            worker.is_outdated = preferred_crc != Some(worker.report.filter_crc);
+            if worker.is_outdated {
+                worker.share = 0;
+                worker.is_joining = true;
+            }
+        }
     }
 
     /// Whether no partition is in the sets of two workers.
@@ -219,7 +259,7 @@ impl Division {
     }
 
     fn give_equal_part(&mut self, to: usize) {
-        let part = self.all.count_ones() / self.workers.len() as u32;
+        let part = self.all.count_ones() / self.workers.iter().filter(|it| !it.is_outdated).count() as u32;
         while self.workers[to].count() < part.max(1) {
             // A giver needs two partitions more than the receiver. Otherwise the move would only swap their counts.
             let least = self.workers[to].count() + 2;

@@ -52,7 +52,7 @@ struct OffsetSample {
 struct Program {
     connection: ConnectionId,
     address: String,
-    /// Its last request, without the name.
+    /// Its last request, without its texts.
     work: Work<'static>,
     received_ns: u64,
     /// The request `work` has got its reply.
@@ -137,9 +137,17 @@ impl Workers {
         if work.is_new {
             group.division.mark_new();
         }
-        let Work { assigned, held, running, is_free, .. } = *work;
-        let report = Report { assigned, held, running, is_free, late_at: is_late.then_some(work.offset.0) };
-        group.division.report(work.worker, report, now_ns);
+        let Work { assigned, held, running, is_free, filter_crc, started_unix_ns, .. } = *work;
+        let report = Report {
+            assigned,
+            held,
+            running,
+            is_free,
+            late_at: is_late.then_some(work.offset.0),
+            filter_crc,
+            started_unix_ns,
+        };
+        group.division.report(work.worker, report, work.filter, now_ns);
 
         let known = group.programs.remove(&work.worker).filter(|known| known.connection == connection);
         // After a worker takes over a partition, it first reports its event with offset zero. The real offset is then no new event.
@@ -151,7 +159,7 @@ impl Workers {
             connection,
             running_since_ns: same_event.map_or(now_ns, |known| known.running_since_ns),
             address: known.map_or_else(address, |known| known.address),
-            work: Work { name: "", ..*work },
+            work: Work { name: "", filter: "", ..*work },
             received_ns: now_ns,
             is_answered: false,
         };
@@ -285,9 +293,7 @@ impl Group {
             let (other, other_started_unix_ns) = other.map_or_else(Default::default, |other| {
                 (other.address.clone().into(), other.work.started_unix_ns)
             });
-            let mut filters = self.programs.values().map(|program| program.work.filter_crc);
             let resets = self.resets;
-            let filters_differ = filters.next().is_some_and(|first| filters.any(|other| other != first));
 
             let Some(program) = self.programs.get_mut(&id) else { continue };
             program.is_answered = true;
@@ -298,7 +304,7 @@ impl Group {
                 partitions,
                 last_offset,
                 resets,
-                filters_differ,
+                reserved: false,
                 other,
                 other_started_unix_ns,
             };

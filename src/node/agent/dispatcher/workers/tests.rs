@@ -278,12 +278,36 @@ fn late_requests_open_nothing() {
 }
 
 #[test]
-fn workers_learn_that_their_filters_differ() {
-    let mut bench = Bench::with(1, true);
-    for (filter_crc, differ) in [(0, false), (7, true)] {
-        let work = Work { name: "c", is_shared: true, worker: 2, filter_crc, ..Work::default() };
-        bench.workers.report(connection(2), &work, String::new, 0);
-        assert_eq!(bench.workers.take_replies().pop().map(|(_, reply)| reply.filters_differ), Some(differ));
+fn older_worker_with_more_topics_keeps_its_work() {
+    let mut bench = Bench::with(0, true);
+    for (worker, filter) in [(1, "refunds sales"), (2, "sales")] {
+        let work = Work { name: "c", is_shared: true, is_new: true, worker, filter, ..Work::default() };
+        bench
+            .programs
+            .insert(worker as _, Work { filter_crc: worker as u32, started_unix_ns: worker, ..work });
+        bench.send(worker as _);
+        bench.pass(2000);
+    }
+    assert_eq!([1, 2].map(|number| bench.programs[&number].held), [u64::MAX, 0]);
+    bench.close(1);
+    bench.pass(2000);
+    assert_eq!(bench.programs[&2].held, u64::MAX);
+}
+
+#[test]
+fn only_workers_with_the_newest_filter_work() {
+    for (is_shared, all) in [(false, 1), (true, u64::MAX)] {
+        let mut bench = Bench::with(2, is_shared);
+        let work =
+            Work { name: "c", is_shared, worker: 3, filter_crc: 7, started_unix_ns: 1, ..Work::default() };
+        bench.programs.insert(3, work);
+        bench.send(3);
+        bench.pass(2000);
+        assert_eq!([1, 2, 3].map(|number| bench.programs[&number].held), [0, 0, all]);
+        bench.close(3);
+        bench.pass(2000);
+        assert_eq!(bench.programs[&1].held | bench.programs[&2].held, all);
+        assert_eq!(bench.programs[&2].held.count_ones(), all.count_ones() / 2);
     }
 }
 
@@ -323,8 +347,8 @@ fn first_report_makes_no_worker_stuck() {
     let mut division = Division::new(0b11, u64::MAX);
     // The late worker loses its last partition only when it reports the same event again.
     for expected in [0b01, 0] {
-        division.report(1, late, 0);
-        division.report(2, free, 0);
+        division.report(1, late, "", 0);
+        division.report(2, free, "", 0);
         assert_eq!(division.offers().next().unwrap().partitions, expected);
     }
 }

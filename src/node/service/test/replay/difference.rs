@@ -50,7 +50,7 @@ impl Mismatch<'_> {
         // The rules have dropped the erasures up to this entry, so any earlier event can be erased.
         let forgotten = rules.history_or_worst_case().forgotten;
         let mut is_erased = |index: LogIndex, offset, event: &EventView<'_>| {
-            index < forgotten || erasures.hides(offset, event)
+            index < forgotten || erasures.covers(offset, event)
         };
         let stored_unix_ns = self.stored.map(|(_, stored)| stored.timestamp_unix_ns);
 

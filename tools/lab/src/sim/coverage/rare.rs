@@ -29,6 +29,10 @@ pub const MINORITY_ILL: &str = "minority_stayed_ill";
 pub const MINORITY_NEEDED: &str = "minority_needed";
 /// The rules dropped the record of an erasure at their limit.
 pub const ERASURE_FORGOTTEN: &str = "erasure_forgotten";
+/// Leaders were killed before they had deleted the rows of an erasure.
+pub const SWEEP_INTERRUPTED: &str = "sweep_interrupted";
+/// Programs with other topics have opened a consumer.
+pub const TOPICS_CHANGED: &str = "topics_changed";
 /// All disks were lost, and a new cluster began with the backup.
 pub const RESTORED: &str = "cluster_restored";
 /// The new cluster began with the data directory of the standby node.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{End, Invariant};
 use crate::sim::workload::{Ack, body_of, id_of, input_of, is_consumer, producer_name, topic_of};
 use tercet::base::ids::{Offset, ProducerId, Sequence};
-use tercet::entry::{Configuration, ID_ATTRIBUTE, INPUT_ATTRIBUTE, IdRule};
+use tercet::entry::{Configuration, ID_ATTRIBUTE, ID_TIMES_SINCE, INPUT_ATTRIBUTE, IdRule};
 use tercet::protocol::client::AckKind;
 
 /// A topic and an id.
@@ -139,7 +139,8 @@ fn is_promised(first: &Stored, later: &Stored, configurations: &[Configuration])
     let age_ns = later.log_time_ns - first.log_time_ns;
     let newer_ids = later.place_in_topic - first.place_in_topic - 1;
     configurations[first.configuration..].iter().all(|it| match rule_of(it, &first.id.0) {
-        Some(rule) => age_ns < rule.age_ns,
+        Some(rule) => rule.age_ns.map_or(newer_ids < rule.reserve as usize, |max_ns| age_ns < max_ns),
+        None if it.cluster_version >= ID_TIMES_SINCE => age_ns < it.id_rules.age_ns,
         None => age_ns < it.id_rules.age_ns && newer_ids < ids_max_of(it),
     })
 }
@@ -156,7 +157,7 @@ fn exceeds_reserve(
     let same_rules = configurations.iter().rev().take_while(|it| rule_of(it, topic) == Some(rule)).count();
     let is_held = |event: &&Stored| {
         event.configuration > configurations.len() - same_rules
-            && newest.log_time_ns - event.log_time_ns < rule.age_ns
+            && Some(newest.log_time_ns - event.log_time_ns) < rule.age_ns
     };
     stored.values().rev().take_while(is_held).filter(|event| event.id.0 == *topic).count()
         >= rule.reserve as usize
@@ -189,7 +190,7 @@ fn find_stored(end: &End) -> Result<BTreeMap<Offset, Stored>, String> {
                 .insert(new.id.clone(), offset)
                 .is_some_and(|first| is_promised(&stored[&first], &new, &configurations));
             if is_remembered {
-                return Err(format!("the event at offset {offset} has an id that must be remembered"));
+                return Err(format!("the event at offset {offset} has an id whose time is not over"));
             }
             if exceeds_reserve(&new, &stored, &configurations) {
                 return Err(format!("the event at offset {offset} exceeds the reserve of its rule"));

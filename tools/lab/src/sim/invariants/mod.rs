@@ -11,6 +11,7 @@ mod commit_never_falls;
 mod consumers;
 mod credit;
 mod election_safety;
+mod erased_rows;
 mod exactly_once;
 mod ids;
 mod kafka;
@@ -280,6 +281,7 @@ impl Invariants {
             Box::new(readers::Readers::default()),
             Box::new(subscriptions::Subscriptions::default()),
             Box::new(kept_rules::KeptRules),
+            Box::new(erased_rows::ErasedRows),
             Box::new(topics::Topics::default()),
             Box::new(linearizable::Linearizable::default()),
             Box::new(retention::Retention::new(retention)),

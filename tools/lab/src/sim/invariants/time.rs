@@ -69,7 +69,13 @@ impl TimeHistory {
                     events.producers().get(event.producer_slot).ok_or("an event has no producer")?.name;
                 let row = event.row();
                 let old = row.and_then(|row| rows.remove(&(row.table, row.key)));
-                if producer == TIMERS_PRODUCER {
+                // `erased_rows.rs` checks the leader's other deletes.
+                if producer == TIMERS_PRODUCER
+                    && row.is_some()
+                    && event.attributes.get(EXPIRED_ATTRIBUTE).is_none()
+                {
+                    continue;
+                } else if producer == TIMERS_PRODUCER {
                     check_expiry(entry, &event, old, || all.next().map(|(_, next)| next))
                         .map_err(|what| format!("the leader's event at offset {offset} {what}"))?;
                 } else if let Some((RowChange { table, key, .. }, mut time)) =

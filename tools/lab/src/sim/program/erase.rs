@@ -11,7 +11,7 @@ use tercet::entry::NEVER;
 use tercet::ops::erase::{Target, erase, list_unapplied, visit_events};
 use tercet::protocol::archive::ArchiveChange;
 use tercet::protocol::erased::Erased;
-use tercet::{Cluster, Error, ReadFrom, Reject, StartAt};
+use tercet::{Cluster, Due, Error, Event, ReadFrom, Reject, StartAt};
 
 const INVARIANT: &str = "no reader gets erased data";
 const SECRET: &[u8] = b"secret";
@@ -86,6 +86,26 @@ pub fn erase_held_rows(machine: &Machine, cluster: &Cluster) -> Result<(), Error
             machine.record.borrow_mut().fail(INVARIANT, format!("it is at the offsets {places:?}"));
         }
         machine.record.borrow_mut().checks += u64::from(read.is_ok());
+    }
+    Ok(())
+}
+
+/// Stores the erasure of a row and a timer, and deletes neither. A restore to an earlier point leaves the cluster in the same state.
+pub fn erase_without_deletes(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
+    let mut table = cluster.table(TABLE)?;
+    let mut publisher = cluster.anonymous_publisher()?;
+    while machine.check().is_ok() && !machine.record.borrow().is_stopping {
+        let key = machine.now_ns().to_string();
+        table.put(&key, SECRET)?;
+        let due = Due::after(Duration::from_millis(machine.between(1, 30))).named(&key);
+        publisher.publish_later(Event::new(TABLE, SECRET).with_timestamp_unix_ns(machine.now_ns()), due)?;
+        cluster.change_archive(ArchiveChange::erase(Erased::Key(key.as_bytes()).hash(TABLE)))?;
+        let has_timer =
+            cluster.timers().list(TABLE, usize::MAX)?.iter().any(|timer| timer.name == key.as_bytes());
+        if has_timer || table.get(&key)?.is_some() {
+            machine.record.borrow_mut().fail(INVARIANT, format!("it has read the row or the timer '{key}'"));
+        }
+        machine.record.borrow_mut().checks += 1;
     }
     Ok(())
 }

@@ -18,6 +18,7 @@ mod subscribe;
 mod table;
 mod tap;
 mod time;
+mod topic_changes;
 mod transaction;
 
 use std::cell::{Ref, RefCell, RefMut};
@@ -82,6 +83,10 @@ pub enum Kind {
     RowEraser,
     /// It erases rows that a consumer has, and then searches for their data.
     HeldRowEraser,
+    /// It erases rows and timers, and leaves their deletes to the leader.
+    TimerEraser,
+    /// A consumer whose program adds and drops a topic.
+    TopicChanger,
     /// It erases while snapshots of a large row are written.
     SnapshotEraser,
     /// It reads events that the cluster then loses.
@@ -360,6 +365,8 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::RowEraser => (history::erase_row(machine, &cluster), 100),
             Kind::SnapshotEraser => (erase::erase_during_snapshots(machine, &cluster), 100),
             Kind::HeldRowEraser => (erase::erase_held_rows(machine, &cluster), 100),
+            Kind::TimerEraser => (erase::erase_without_deletes(machine, &cluster), 100),
+            Kind::TopicChanger => (topic_changes::run(machine, &cluster), 100),
             Kind::LossReader => (loss::read_through_loss(machine, &cluster), 100),
             Kind::ClockChecker => (history::check_clock_steps(machine, &cluster), 100),
             Kind::IdChecker => (cluster_id::check(machine, &servers), 200),

@@ -100,7 +100,10 @@ impl Tap {
             ClientMessage::Hello(hello) => self.purpose = hello.purpose,
             _ if record.outage.is_some_and(|outage| outage.hits(&message, now_ns)) => return false,
             // Their consumers have checks of their own.
-            _ if matches!(record.kind, Kind::Gateway | Kind::HeldRowEraser | Kind::LossReader) => {}
+            _ if matches!(
+                record.kind,
+                Kind::Gateway | Kind::HeldRowEraser | Kind::LossReader | Kind::TopicChanger
+            ) => {}
             // Programs with different numbers share this consumer, and the invariant of the tables checks it.
             ClientMessage::OpenConsumer { .. } if matches!(record.kind, Kind::State { .. }) => {}
             ClientMessage::OpenConsumer { request_id, name, .. } => {

@@ -14,7 +14,7 @@ const WAIT: Duration = Duration::from_millis(300);
 
 /// Most times are as short as a commit, so that other writes meet the expiry.
 fn draw_time(machine: &Machine) -> DueTime {
-    let delay_ns = machine.between(0, [10, 40, 400, 4000][machine.between(0, 3) as usize] * NS_PER_MS);
+    let delay_ns = machine.between(1, [10, 40, 400, 4000][machine.between(0, 3) as usize] * NS_PER_MS);
     let at =
         |ahead_ns| DueTime::At(UNIX_EPOCH + Duration::from_nanos(EPOCH_NS + machine.now_ns() + ahead_ns));
     match machine.between(0, 19) {

@@ -55,7 +55,7 @@ fn draw_call(machine: &Machine, accounts: &mut Table) -> Result<Call, Error> {
             6.. => Write::Event,
             _ if !written.insert(key) => Write::Event,
             0 => Write::Delete { key },
-            1 => Write::PutExpiring { key, ms: machine.between(0, 20) },
+            1 => Write::PutExpiring { key, ms: machine.between(1, 20) },
             _ => Write::Put { key },
         }
     };

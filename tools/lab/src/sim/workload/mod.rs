@@ -235,8 +235,8 @@ pub fn is_input(producer: &str, topic: &str) -> bool {
     !is_consumer(producer)
         && !topic.ends_with(DEAD_LETTER_SUFFIX)
         && !topic.starts_with(RETRIES_PREFIX)
-        && ![ROWS, STATE, FILLER, LEASES, ALARMS, REMINDERS, ACCOUNTS, TRANSFERS]
-            .contains(&strip_later(topic))
+        && !strip_later(topic).starts_with(FILLER)
+        && ![ROWS, STATE, LEASES, ALARMS, REMINDERS, ACCOUNTS, TRANSFERS].contains(&strip_later(topic))
 }
 
 #[must_use]

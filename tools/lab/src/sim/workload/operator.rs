@@ -144,9 +144,8 @@ impl Operator {
     fn draw_ids_change(&mut self) -> IdsChange<'static> {
         let age_ns = self.prng.between(20, 400) * NS_PER_MS;
         match self.prng.below(8) {
-            0..3 => IdsChange::Defaults { age_ns: 0, ids_max: self.prng.between(5, 80) as u32, total: 0 },
-            3 | 4 => IdsChange::Defaults { age_ns, ids_max: 0, total: self.prng.between(100, 400) as u32 },
-            5 | 6 => IdsChange::SetRule {
+            0..3 => IdsChange::Defaults { age_ns, ids_max: 0, total: self.prng.between(100, 400) as u32 },
+            3..7 => IdsChange::SetRule {
                 pattern: ID_RULE_PATTERN,
                 age_ns,
                 reserve: self.prng.between(5, 50) as u32,

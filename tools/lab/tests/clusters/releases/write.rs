@@ -81,7 +81,6 @@ fn fail_events(cluster: &TestCluster, round: u32) {
 fn use_features(cluster: &TestCluster, round: u32) {
     let topic = format!("orders.{round}");
     let commands = [
-        (format!("ids --max {}", 5000 + round), String::new()),
         (format!("ids --topic refunds.{round} --for {IDS_AGE} --max 1000"), String::new()),
         ("topic keep orders.* --forever".into(), String::new()),
         (format!("topic keep audit.{round} --for {CENTURY}"), String::new()),

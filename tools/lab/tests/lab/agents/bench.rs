@@ -506,6 +506,12 @@ impl Bench {
                 assert_eq!(connection, CLIENT);
                 Some(&*frame.leak())
             }
+            BatcherReply::RequestError { request_id, code, text, .. } => {
+                let mut frame = Vec::new();
+                ServerMessage::RequestError { request_id, code, text: &text }
+                    .encode(tercet::base::ids::GroupId(0), &mut frame);
+                Some(&*frame.leak())
+            }
             BatcherReply::Opened { opened, .. } | BatcherReply::Versioned { message: opened, .. } => {
                 let mut frame = Vec::new();
                 opened.encode(tercet::base::ids::GroupId(0), &mut frame);

@@ -659,7 +659,7 @@ fn reader_finds_the_first_event_of_a_time() {
     store.write_staged().unwrap();
     let mut reader = reader_of(&mut store);
     let mut find = |unix_ns, upto| {
-        let entry = reader.read_from_time(unix_ns, LogIndex(upto)).unwrap();
+        let entry = reader.read_from_time(Offset::ZERO, unix_ns, LogIndex(upto)).unwrap();
         entry.map(|entry| (entry.index().0, entry.header().timestamp_unix_ns))
     };
     for time in 1..=40 {

@@ -14,7 +14,7 @@ const ASSIGNMENT: Assignment<'_> = Assignment {
     partitions: 0xff,
     last_offset: Offset(1707),
     resets: 0,
-    filters_differ: false,
+    reserved: false,
     other: std::borrow::Cow::Borrowed(""),
     other_started_unix_ns: 0,
 };

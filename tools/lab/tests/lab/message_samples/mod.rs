@@ -369,7 +369,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
 fn id_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
     let change = |change| ClientMessage::ChangeIds { request_id: 5, change };
     vec![
-        ("", change(IdsChange::Defaults { age_ns: 0, ids_max: 300_000, total: 0 })),
+        ("", change(IdsChange::Defaults { age_ns: 0, ids_max: 0, total: 300_000 })),
         (" (rule)", change(IdsChange::SetRule { pattern: "pay.*", age_ns: 1 << 40, reserve: 9 })),
         ("", ClientMessage::ListIds { request_id: 5 }),
     ]
@@ -381,6 +381,7 @@ const WORK: Work<'_> = Work {
     is_shared: true,
     is_new: false,
     filter_crc: 0x5566_7788,
+    filter: "orders.*",
     worker: 0x1122_3344_5566_7788,
     started_unix_ns: 1_700_000_000_000_000_000,
     assigned: 0xffff,
