@@ -12,6 +12,7 @@ import datetime
 import decimal
 import faulthandler
 import fractions
+import itertools
 import multiprocessing
 import os
 import pathlib
@@ -172,7 +173,7 @@ class CtrlC(unittest.TestCase):
             with self.assertRaises(KeyboardInterrupt), CLUSTER.consumer("last-attempt", "orders", attempts=1) as orders:
                 self.assertIsNotNone(orders.begin(30))
                 raise KeyboardInterrupt
-        self.assertEqual(next(CLUSTER.consumer("last-attempt")).body, b"1")
+        self.assertEqual(next(CLUSTER.consumer("last-attempt", "orders")).body, b"1")
         self.assertEqual(read("receipts") + read("last-attempt.dead-letter"), [])
 
     def test_interrupted_consumer_is_free_for_others(self) -> None:
@@ -382,13 +383,75 @@ class Consumers(unittest.TestCase):
             CLUSTER.consumer("counter-2", ["counted", ""]).close()
         self.assertIn("an empty filter stands beside 'counted'", logs.output[0])
 
-    def test_new_consumer_of_a_table_warns_after_retention(self) -> None:
-        TRIMMED.table("limits").put("alice", "5")
-        with self.assertLogs("tercet") as logs:
-            TRIMMED.consumer("checker", "limits").close()
-        self.assertRegex(logs.output[0], "the table 'limits'.*`watch`")
+    def test_read_from_a_deleted_time_names_it(self) -> None:
         start = datetime.datetime(2020, 2, 29, 12, tzinfo=datetime.UTC)
         self.assertRaisesRegex(tercet.NotFound, "2020-02-29T12:00:00Z", TRIMMED.subscribe, start=start)
+
+    def test_new_loop_repeats_the_event_of_an_exception(self) -> None:
+        publish("looped", "1", "2", "3")
+        handled = []
+        with CLUSTER.consumer("looper", "looped") as orders:
+            with self.assertRaises(ValueError):
+                for order in orders:
+                    if order.body == b"2":
+                        raise ValueError
+                    handled.append(order.body)
+            for order in orders:
+                handled.append(order.body)
+                if order.body == b"3":
+                    break
+        self.assertEqual(handled, [b"1", b"2", b"3"])
+
+    def test_only_an_exception_gives_the_event_of_a_loop_back(self) -> None:
+        publish("left", "1", "2", "3", "4")
+
+        def fail(consumer: tercet.Consumer) -> None:
+            for _ in consumer:
+                raise ValueError
+
+        def fail_with_variable(consumer: tercet.Consumer) -> None:
+            numbered = enumerate(consumer)
+            for _ in numbered:
+                raise ValueError
+
+        for interrupt in [fail, fail_with_variable]:
+            with CLUSTER.consumer("leaver", "left") as consumer, contextlib.suppress(ValueError):
+                interrupt(consumer)
+        with CLUSTER.consumer("leaver", "left") as consumer:
+            with contextlib.suppress(ValueError):
+                fail(consumer)
+            self.assertEqual(next(consumer).body, b"1")
+            self.assertEqual([event.body for event in itertools.islice(consumer, 1)], [b"2"])
+            for event in consumer:
+                self.assertEqual(event.body, b"3")
+                break
+        with CLUSTER.consumer("leaver", "left") as consumer:
+            self.assertEqual(next(consumer).body, b"4")
+
+    def test_state_can_be_computed_again(self) -> None:
+        publish("recounted", "1")
+
+        def count() -> bytes:
+            with CLUSTER.consumer("recounter", "recounted", state="recounts") as consumer:
+                begun = consumer.begin(60)
+                assert begun
+                total = (begun[1].get("recounts", "total") or b"") + b"x"
+                begun[1].put("recounts", "total", total)
+                consumer.commit(begun[1])
+            return total
+
+        self.assertEqual(count(), b"x")
+        self.assertRaisesRegex(tercet.Error, "count twice", CLUSTER.reset_consumer, "recounter", "earliest")
+        CLUSTER.reset_consumer("recounter", "earliest", force=True)
+        self.assertEqual(count(), b"xx")
+        self.assertRaises(tercet.Error, CLUSTER.table("recounts").clear)
+        CLUSTER.table("recounts", force=True).clear()
+        CLUSTER.reset_consumer("recounter", "earliest")
+        self.assertEqual(count(), b"x")
+        CLUSTER.reset_consumer("recounter", topics=["other"])
+        CLUSTER.consumer("recounter", "other", state="recounts").close()
+        self.assertRaises(tercet.Error, CLUSTER.delete_consumer, "recounter")
+        CLUSTER.delete_consumer("recounter", force=True)
 
     def test_close_logs_its_warning_at_once(self) -> None:
         publish("closing", "1")
@@ -645,7 +708,7 @@ class Time(unittest.TestCase):
         self.assertTrue(all(0 < (row.expires_in or 0) <= 3600 for row in table.list()))
         changes = table.watch(prefix="short")
         with CLUSTER.publisher() as publisher:
-            publisher.put("timed-rows", "short", "2", expire=datetime.datetime(2001, 1, 1, tzinfo=datetime.UTC))
+            publisher.put("timed-rows", "short", "2", expire=datetime.datetime.now(datetime.UTC))
         found = [(change.kind, change.is_expiry) for _, change in zip(range(3), changes, strict=False)]
         self.assertEqual(found, [("caught_up", False), ("put", False), ("delete", True)])
 

@@ -75,6 +75,61 @@ class Asyncio(unittest.TestCase):
         asyncio.run(main())
         self.assertEqual(read("awaited-cancelled"), [b"1", b"2"])
 
+    def test_refusal_outlasts_its_cancelled_task(self) -> None:
+        async def main() -> None:
+            with CLUSTER.publisher() as publisher:
+                await publisher.publish_async("refused", "1", attributes={"tercet.id": "a"})
+                task = asyncio.create_task(publisher.publish_async("refused", "2", attributes={"tercet.id": "a"}))
+                await asyncio.sleep(0)
+                # The refusal arrives while the loop is busy.
+                publisher.publish("refused", "3")
+                task.cancel()
+                with self.assertRaises(asyncio.CancelledError):
+                    await task
+                self.assertRaises(tercet.IdReused, publisher.flush)
+                with self.assertRaises(tercet.IdReused):
+                    await publisher.publish_async("refused", "4", attributes={"tercet.id": "a"})
+                publisher.flush()
+
+        asyncio.run(main())
+
+    def test_new_loop_repeats_the_event_of_a_timeout(self) -> None:
+        publish("timed-out", "1", "2")
+
+        async def main() -> None:
+            with CLUSTER.consumer("timed-out-worker", "timed-out") as orders:
+                with self.assertRaises(TimeoutError):
+                    async with asyncio.timeout(None) as timeout:
+                        async for _ in orders:
+                            timeout.reschedule(0)
+                            await asyncio.Event().wait()
+                self.assertEqual((await first(orders)).body, b"1")
+
+        asyncio.run(main())
+
+    def test_frozen_node_does_not_block_the_loop(self) -> None:
+        """The loop itself thaws the node, so a call that blocks it would fail with its timeout."""
+        publish("frozen", "1")
+
+        async def main() -> None:
+            consumer = CLUSTER.consumer("frozen-worker", "frozen", state="frozen-state")
+            with contextlib.ExitStack() as frozen:
+
+                async def handle(event: tercet.Event, outputs: tercet.Outputs) -> None:
+                    frozen.enter_context(silent_node())
+                    asyncio.get_running_loop().call_later(0.2, frozen.close)
+                    self.assertIsNone(await outputs.get_async("frozen-state", "a"))
+                    frozen.enter_context(silent_node())
+                    asyncio.get_running_loop().call_later(0.2, frozen.close)
+                    outputs.send("thawed", "1")
+                    consumer.stop()
+
+                await consumer.run_async(handle)
+            consumer.close()
+
+        asyncio.run(main())
+        self.assertEqual(read("thawed"), [b"1"])
+
     def test_waiting_reads_let_their_write_pass(self) -> None:
         async def main() -> None:
             table = CLUSTER.table("awaited-later")
@@ -152,7 +207,7 @@ class Asyncio(unittest.TestCase):
             with self.assertRaises(asyncio.CancelledError):
                 asyncio.run(consumer.run_async(cancelled))
             del consumer
-        self.assertEqual(next(CLUSTER.consumer("cancelled-worker")).body, b"1")
+        self.assertEqual(next(CLUSTER.consumer("cancelled-worker", "cancelled")).body, b"1")
 
     def test_closing_ends_a_waiting_task(self) -> None:
         async def main() -> None:

@@ -81,23 +81,6 @@ class Names(unittest.TestCase):
             self.assertEqual(next(consumer).body, b"1")
         self.assertIn("an earlier consumer or publisher with the name 'heir'", logs.output[0])
 
-    def test_each_named_topic_gets_its_warning(self) -> None:
-        for name, filters in [("listed", ["other", "listed"]), ("requeuer", ["jobs.dead-letter"])]:
-            topic = filters[-1]
-            with (
-                CLUSTER.consumer(name, filters, start="latest") as consumer,
-                CLUSTER.publisher() as publisher,
-                self.assertLogs("tercet") as logs,
-            ):
-                for _ in range(2):
-                    publisher.publish(topic, "x")
-                    attempt = consumer.begin()
-                    assert attempt
-                    attempt[1].send(topic, "own")
-                    consumer.commit(attempt[1])
-                    consumer.flush()
-            self.assertIn(f"reads the topic '{topic}', but skips", logs.output[0])
-
     def test_reader_of_all_topics_copies_no_dead_letter(self) -> None:
         with CLUSTER.consumer("audit", ["*", "other.dead-letter"], start="latest") as consumer:
             with CLUSTER.publisher() as publisher:

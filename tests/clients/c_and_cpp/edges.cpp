@@ -215,18 +215,19 @@ static void check_outputs_of_two_threads(const tercet::cluster &cluster) {
 static void check_own_outputs(const tercet::cluster &cluster) {
   auto consumer = cluster.consumer_of("echo", tercet::latest, {"echo", "echoes.*"});
   auto publisher = cluster.anonymous_publisher();
-  for (const char *topic : {"echoes.a", "echo", "other"}) {
+  for (const char *topic : {"echoes.a", "other"}) {
     publisher.publish("echo", topic);
     expect(consumer.begin(tercet::forever)->body == topic, "the consumer gets its own output");
     consumer.outputs().send(topic, "own");
     consumer.commit();
     consumer.flush();
   }
-  const std::string lines = take_log();
-  expect(lines.find("reads the topic 'echo', but skips") != std::string::npos, "a named topic gets no warning");
-  expect(lines.find("echoes.a") == std::string::npos, "a prefix gets a warning");
 
   publisher.publish("echo", "delay");
+  consumer.begin(tercet::forever);
+  expect(kind_of([&] { consumer.outputs().send("echo", "own"); }) == tercet::error_kind::bad_input,
+         "an output to a named topic is accepted");
+  consumer.fail("refused output");
   consumer.begin(tercet::forever);
   consumer.outputs().send_later({"echo", "again"}, tercet::due::after(0s));
   consumer.commit();
@@ -262,6 +263,31 @@ static void check_state_in_batches(const char *servers) {
   using kind = std::optional<tercet::change_kind>;
   for (kind expected : {kind(), kind(), kind(tercet::change_kind::put), kind(tercet::change_kind::erase)})
     expect(changes.next(tercet::forever)->change() == expected, "an event says whether it is a row");
+}
+
+static void check_resets(const tercet::cluster &cluster) {
+  auto state = cluster.table("recounts");
+  cluster.anonymous_publisher().publish("recounted", "");
+  {
+    auto consumer = state.consumer("recounter", tercet::earliest, {"recounted"});
+    consumer.begin(tercet::forever);
+    consumer.outputs().put("recounts", "a", "1");
+    consumer.commit();
+    consumer.flush();
+  }
+  const tercet::error_kind none{0};
+  tercet::consumer_reset reset;
+  reset.to = "earliest";
+  expect(kind_of([&] { cluster.reset_consumer("recounter", reset); }) != none, "its state counts twice");
+  expect(kind_of([&] { cluster.delete_consumer("recounter"); }) != none, "its rows stay");
+  expect(kind_of([&] { state.clear(); }) != none, "its state is cleared without force");
+  expect(state.force().clear() == 1, "its state stays");
+  reset.topics = {"other"};
+  reset.state = "";
+  expect(cluster.reset_consumer("recounter", reset) == 1, "it doesn't go back");
+  cluster.consumer("recounter", tercet::earliest, "other");
+  cluster.delete_consumer("recounter", true);
+  expect(take_log().find("no further events of 'recounted'") != std::string::npos, "the reset names no topic");
 }
 
 // A program can take the address of a released function without a cast, so none gets an overload.
@@ -419,7 +445,7 @@ static void check_time(const char *servers) {
   quotes.put_expiring_if("long", "1", tercet::due::after(1h), std::nullopt);
   expect(quotes.get("long") && quotes.expiry()->remaining() <= 1h, "the row has its time");
   auto publisher = cluster.anonymous_publisher();
-  publisher.put_expiring("timed", "short", "2", tercet::due::at(std::chrono::system_clock::now() - 1h));
+  publisher.put_expiring("timed", "short", "2", tercet::due::at(std::chrono::system_clock::now() - 1s));
   publisher.send_later({"timed-far", "3"}, tercet::due::after(1h).named("a"));
   publisher.send_later(tercet::event("timed-far", "4").with_attribute("key", "k"), tercet::due::after(2h).named("b"));
   publisher.cancel("timed-far", "a");
@@ -501,6 +527,7 @@ int main(int, char **arguments) {
   check_outputs_without_place(cluster);
   check_outputs_of_two_threads(cluster);
   check_own_outputs(cluster);
+  check_resets(cluster);
   check_queries(arguments[3]);
   check_table_arguments(arguments[1]);
   check_watcher_in_event_loop(cluster);

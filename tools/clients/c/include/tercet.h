@@ -352,6 +352,14 @@ int tercet_consumer_open_list(tercet_cluster *cluster, const char *name, const c
                               const char *const *filters, size_t count, tercet_consumer **consumer);
 int tercet_consumer_open_shared_list(tercet_cluster *cluster, const char *name, const char *start,
                                      const char *const *filters, size_t count, tercet_consumer **consumer);
+/* Like `tercet consumer reset`. `to` is a start or "next", `filters` are its new topics, and `state` is its new table
+ * or "". Each of them can be NULL, and then stays as it is. With `force`, it goes back although its state has rows.
+ * `offset` gets its new position, and can be NULL. */
+int tercet_cluster_reset_consumer(tercet_cluster *cluster, const char *name, const char *to,
+                                  const char *const *filters, size_t count, const char *state, int force,
+                                  uint64_t *offset);
+/* Like `tercet consumer delete`. With `force`, its state can have rows, which stay. */
+int tercet_cluster_delete_consumer(tercet_cluster *cluster, const char *name, int force);
 /* After this many failed attempts, an event goes to the topic NAME.dead-letter. 0: never. Default: 5, and more in an
  * outage. */
 int tercet_consumer_set_attempts(tercet_consumer *consumer, uint32_t attempts);
@@ -432,6 +440,8 @@ int tercet_table_delete_if(tercet_table *table, tercet_bytes key, uint64_t if_of
  * number, and can be NULL. The rows go one after the other. After an error, call it again for the others. */
 int tercet_table_delete_prefix(tercet_table *table, tercet_bytes prefix, uint64_t *count);
 int tercet_table_clear(tercet_table *table, uint64_t *count);
+/* With 1, its writes may change the state of a consumer, whose program then gets an error. */
+int tercet_table_set_force(tercet_table *table, int force);
 /* Watchers and consumers of the table continue. */
 void tercet_table_free(tercet_table *table);
 

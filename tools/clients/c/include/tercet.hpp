@@ -691,6 +691,11 @@ public:
   }
   /// The same for all rows.
   std::uint64_t clear() { return write(tercet_table_clear); }
+  /// Its writes may change the state of a consumer, whose program then gets an error.
+  table &force(bool is_forced = true) {
+    detail::check(tercet_table_set_force(handle_.get(), is_forced));
+    return *this;
+  }
 
   /// A consumer whose state is this table: `outputs.get` reads it, and nobody else may write it.
   tercet::consumer consumer(const std::string &name, const start_at &start,
@@ -712,6 +717,17 @@ private:
   }
 
   detail::owned<tercet_table, tercet_table_free> handle_;
+};
+
+/// The changes of a consumer. Whatever is empty stays as it is.
+struct consumer_reset {
+  /// "earliest", "latest", "next", an offset or a position.
+  std::optional<std::string> to;
+  std::vector<std::string> topics;
+  /// The table with its state, or "" for none.
+  std::optional<std::string> state;
+  /// It goes back although its state has rows, which then count events twice.
+  bool force = false;
 };
 
 /// Where the nodes are. This connects to nothing. Clients copy the settings when you open them.
@@ -787,6 +803,21 @@ public:
     detail::check(tercet_subscriber_open_key(handle_.get(), start.c_str(), detail::texts(filters).data(),
                                              filters.size(), detail::bytes(key), &subscriber));
     return tercet::subscriber(subscriber);
+  }
+
+  /// Like `tercet consumer reset`. Returns the consumer's new position.
+  std::uint64_t reset_consumer(const std::string &name, const consumer_reset &reset) const {
+    std::uint64_t offset = 0;
+    const auto topics = detail::texts(reset.topics);
+    detail::check(tercet_cluster_reset_consumer(
+        handle_.get(), name.c_str(), reset.to ? reset.to->c_str() : nullptr,
+        reset.topics.empty() ? nullptr : topics.data(), reset.topics.size(),
+        reset.state ? reset.state->c_str() : nullptr, reset.force, &offset));
+    return offset;
+  }
+  /// Like `tercet consumer delete`. With `force`, its state can have rows, which stay.
+  void delete_consumer(const std::string &name, bool force = false) const {
+    detail::check(tercet_cluster_delete_consumer(handle_.get(), name.c_str(), force));
   }
 
   /// `start` is only for a new name. While another program uses the name, this one stands by.

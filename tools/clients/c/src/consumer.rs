@@ -196,6 +196,36 @@ extern "C" fn tercet_consumer_open_shared_list(
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_cluster_reset_consumer(
+    cluster: Option<&Cluster>,
+    name: Text,
+    to: Text,
+    filters: *const Text,
+    count: usize,
+    state: Text,
+    force: c_int,
+    offset: Out<u64>,
+) -> c_int {
+    guard(|| {
+        let to = match (!to.is_null()).then(|| text(&to)).transpose()? {
+            None => client::ResetTo::Same,
+            Some("next") => client::ResetTo::Next,
+            Some(start) => client::ResetTo::Start(client::ReadFrom::At(start.parse()?)),
+        };
+        let topics = &if filters.is_null() { Vec::new() } else { filter_list(&filters, count)? };
+        let state = (!state.is_null()).then(|| text(&state)).transpose()?;
+        let reset = client::Reset { to, topics, state, is_forced: force != 0 };
+        put(offset, Cluster::get(cluster)?.change_consumer(text(&name)?, &reset)?);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_cluster_delete_consumer(cluster: Option<&Cluster>, name: Text, force: c_int) -> c_int {
+    guard(|| Cluster::get(cluster)?.delete_consumer_with(text(&name)?, force != 0).map(|_| 0))
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_consumer_set_attempts(consumer: Option<&Consumer>, attempts: u32) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;

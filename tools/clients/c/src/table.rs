@@ -231,6 +231,14 @@ extern "C" fn tercet_table_clear(table: Option<&Table>, count: Out<u64>) -> c_in
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_table_set_force(table: Option<&Table>, force: c_int) -> c_int {
+    guard(|| {
+        Handle::lock(table)?.table.set_forced(force != 0);
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_table_consumer(
     table: Option<&Table>,
     name: Text,

@@ -229,6 +229,14 @@ pub struct AsyncCall {
     id: u64,
     stage: Arc<Mutex<Stage>>,
     has_sent: bool,
+    /// Learns whether the task was cancelled, or has got an error.
+    on_failure: Option<Box<dyn Fn(bool) + Send + Sync>>,
+}
+
+impl AsyncCall {
+    pub fn with_failure_hook(self, hook: impl Fn(bool) + Send + Sync + 'static) -> Self {
+        Self { on_failure: Some(Box::new(hook)), ..self }
+    }
 }
 
 #[pymethods]
@@ -236,7 +244,13 @@ impl AsyncCall {
     /// Ends the call's wait soon, as Ctrl-C would. True: until its end, it may still send a request.
     fn cancel(&self) -> bool {
         let stage = std::mem::replace(&mut *lock(&self.stage), Stage::Ended(Error::Interrupted));
+        self.on_failure.iter().for_each(|hook| hook(true));
         matches!(stage, Stage::Running) && !self.has_sent
+    }
+
+    /// The task has got the call's error.
+    fn take_error(&self) {
+        self.on_failure.iter().for_each(|hook| hook(false));
     }
 }
 
@@ -279,7 +293,7 @@ impl AsyncCalls {
             drop(jobs);
             self.shared.has_job.notify_one();
         }
-        Ok(Some(AsyncCall { id, stage, has_sent }))
+        Ok(Some(AsyncCall { id, stage, has_sent, on_failure: None }))
     }
 
     pub fn start<T>(

@@ -259,8 +259,11 @@ impl Cluster {
 
     /// The table with this name. Nobody creates it: a table exists while it has rows. It connects at its first
     /// call.
-    fn table(&self, py: Python<'_>, name: &str) -> PyResult<Table> {
-        Table::open(py, &self.cluster, name)
+    ///
+    /// With `force`, its writes may change the state of a consumer, whose program then gets an error.
+    #[pyo3(signature = (name, *, force=false))]
+    fn table(&self, py: Python<'_>, name: &str, force: bool) -> PyResult<Table> {
+        Table::open(py, &self.cluster, name, force)
     }
 
     /// All tables that have rows and that this client may read, sorted by name.
@@ -341,19 +344,35 @@ impl Cluster {
     /// Lets a consumer continue somewhere else, and returns the offset. `to` is one of the starts of
     /// `subscribe`, or "next", which passes missing events. A program that uses the consumer gets an error, and
     /// must open it again.
-    #[pyo3(signature = (name, to: "_Start"))]
-    fn reset_consumer(&self, py: Python<'_>, name: &str, to: &Bound<'_, PyAny>) -> PyResult<u64> {
-        let to = match to.extract::<&str>() {
-            Ok("next") => client::ResetTo::Next,
-            _ => client::ResetTo::Start(to.extract::<Start>()?.0),
+    ///
+    /// `topics` and `state` replace those of the consumer; "" is no state. With `force`, it goes back although
+    /// its state has rows, which then count events twice.
+    #[pyo3(signature = (name, to: "_Start | None"=None, *, topics=Vec::new(), state=None, force=false), text_signature = "($self, name, to=None, *, topics=(), state=None, force=False)")]
+    fn reset_consumer(
+        &self,
+        py: Python<'_>,
+        name: &str,
+        to: Option<&Bound<'_, PyAny>>,
+        topics: Vec<String>,
+        state: Option<&str>,
+        force: bool,
+    ) -> PyResult<u64> {
+        let to = match to {
+            None => client::ResetTo::Same,
+            Some(to) if to.extract::<&str>().is_ok_and(|to| to == "next") => client::ResetTo::Next,
+            Some(to) => client::ResetTo::Start(to.extract::<Start>()?.0),
         };
-        call(py, || self.cluster.change_consumer(name, &client::Reset { to, ..client::Reset::default() }))
+        let topics = &Vec::from_iter(topics.iter().map(String::as_str));
+        call(py, || {
+            self.cluster.change_consumer(name, &client::Reset { to, topics, state, is_forced: force })
+        })
     }
 
     /// Deletes a consumer, and returns what was known of it. If a program opens the name again, it is a new
-    /// consumer.
-    fn delete_consumer(&self, py: Python<'_>, name: &str) -> PyResult<ConsumerStatus> {
-        call(py, || self.cluster.delete_consumer(name)).map(ConsumerStatus::from)
+    /// consumer. With `force`, its state can have rows, which stay.
+    #[pyo3(signature = (name, *, force=false))]
+    fn delete_consumer(&self, py: Python<'_>, name: &str, force: bool) -> PyResult<ConsumerStatus> {
+        call(py, || self.cluster.delete_consumer_with(name, force)).map(ConsumerStatus::from)
     }
 
     /// Asks each server for its status, for at most two seconds. A server that doesn't answer has an error

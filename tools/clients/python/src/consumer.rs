@@ -2,6 +2,7 @@
 
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::{Client, Error, Reject, StoredEvent};
@@ -9,6 +10,7 @@ use pyo3::exceptions::{PyBaseException, PyException, PyKeyError};
 use pyo3::prelude::*;
 
 use crate::call::{AsClient, Found, Timeout, arm, call, call_for, copy_descriptor, wait_for};
+use crate::consumer_loop::ConsumerLoop;
 use crate::ending::unless_ending;
 use crate::error::{bad_input, class, to_exception};
 use crate::event::{Event, Texts};
@@ -19,12 +21,23 @@ use crate::outputs::Outputs;
 ///
 /// `run` calls a function for each event, and writes its results exactly once. As an iterator, the consumer
 /// marks an event as done when the next one is taken, or when its `with` block ends without an exception.
-/// To get the event again, call `give_back`, or let an exception leave that block.
+/// To get the event again, call `give_back`, or let an exception leave the loop or that block.
 #[pyclass(frozen, weakref, module = "tercet")]
 pub struct Consumer {
     worker: Handle<Worker>,
     /// `run` has it, so the handler can't use it.
     is_running: AtomicBool,
+    loops: Mutex<Loops>,
+}
+
+#[derive(Default)]
+struct Loops {
+    /// The number of the newest loop.
+    newest: u64,
+    /// The iterator of that loop still exists.
+    is_open: bool,
+    /// An exception may have ended that loop in the middle of its event.
+    is_interrupted: bool,
 }
 
 struct Worker {
@@ -57,7 +70,7 @@ impl Consumer {
         let consumer = attempts.into_iter().fold(consumer.keep_thread(), client::Consumer::with_attempts);
         let waker = consumer.waker();
         let worker = Handle::new("consumer", waker, Worker { consumer, texts: Texts::default(), has_state });
-        Self { worker, is_running: AtomicBool::new(false) }
+        Self { worker, is_running: AtomicBool::new(false), loops: Mutex::default() }
     }
 
     /// For calls of the program.
@@ -76,6 +89,40 @@ impl Consumer {
         work: impl FnOnce(&mut client::Consumer) -> Result<T, Error> + Send,
     ) -> PyResult<T> {
         self.worker.with(|worker| call(py, || work(&mut worker.consumer)))
+    }
+
+    fn loops(&self) -> MutexGuard<'_, Loops> {
+        self.loops.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn begin_loop(slf: Bound<'_, Self>) -> PyResult<ConsumerLoop> {
+        let own = slf.get();
+        let mut loops = own.loops();
+        // A variable can keep the iterator of a loop that an exception has ended.
+        loops.is_interrupted |= std::mem::replace(&mut loops.is_open, true);
+        loops.newest += 1;
+        let number = loops.newest;
+        drop(loops);
+        let new = ConsumerLoop::new(slf.clone().unbind(), number);
+        own.give_back_if_interrupted(slf.py()).map(|()| new)
+    }
+
+    pub fn end_loop(&self, number: u64, is_interrupted: bool) {
+        let mut loops = self.loops();
+        if number == loops.newest {
+            loops.is_open = false;
+            loops.is_interrupted |= is_interrupted;
+        }
+    }
+
+    /// Call this before anything that would mark the current event as done.
+    fn give_back_if_interrupted(&self, py: Python<'_>) -> PyResult<()> {
+        let is_interrupted = std::mem::take(&mut self.loops().is_interrupted);
+        if is_interrupted { self.call(py, client::Consumer::give_back) } else { Ok(()) }
+    }
+
+    pub fn wait_for_next(&self, py: Python<'_>) -> PyResult<Option<Event>> {
+        self.next(py, Timeout::FOREVER)
     }
 
     /// Like `next`. Never waits.
@@ -164,6 +211,7 @@ impl Consumer {
     #[pyo3(signature = (timeout=Timeout::FOREVER), text_signature = "($self, timeout=None)")]
     fn begin(&self, py: Python<'_>, timeout: Timeout) -> PyResult<Option<(Event, Outputs)>> {
         self.check_idle()?;
+        self.give_back_if_interrupted(py)?;
         self.release_if_interrupted(py, self.begin_attempt(py, &timeout))
     }
 
@@ -187,6 +235,7 @@ impl Consumer {
     #[pyo3(signature = (timeout=Timeout::FOREVER), text_signature = "($self, timeout=None)")]
     fn next(&self, py: Python<'_>, timeout: Timeout) -> PyResult<Option<Event>> {
         self.check_idle()?;
+        self.give_back_if_interrupted(py)?;
         let found =
             self.worker.with(|worker| wait_for(py, worker, &timeout, |worker| self.find_next(py, worker)));
         self.release_if_interrupted(py, found)
@@ -201,6 +250,7 @@ impl Consumer {
     /// Marks the last event as done, and waits until the position and all outputs are stored.
     fn flush(&self, py: Python<'_>) -> PyResult<()> {
         self.check_idle()?;
+        self.give_back_if_interrupted(py)?;
         self.call(py, client::Consumer::flush)
     }
 
@@ -226,12 +276,12 @@ impl Consumer {
         self.worker.stop()
     }
 
-    fn __iter__(slf: Py<Self>) -> Py<Self> {
-        slf
+    fn __iter__(slf: Bound<'_, Self>) -> PyResult<ConsumerLoop> {
+        Self::begin_loop(slf)
     }
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Event>> {
-        self.next(py, Timeout::FOREVER)
+        self.wait_for_next(py)
     }
 
     /// Like `run`, in an event loop: the handler can be a coroutine function, and other tasks run while it
@@ -241,8 +291,8 @@ impl Consumer {
         slf.py().import("tercet._asyncio")?.call_method1("run", (slf, handler))
     }
 
-    fn __aiter__(slf: Py<Self>) -> Py<Self> {
-        slf
+    fn __aiter__(slf: Bound<'_, Self>) -> PyResult<ConsumerLoop> {
+        Self::begin_loop(slf)
     }
 
     fn __anext__<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
@@ -251,6 +301,7 @@ impl Consumer {
 
     fn _find_next(&self, py: Python<'_>) -> PyResult<Option<Event>> {
         self.check_idle()?;
+        self.give_back_if_interrupted(py)?;
         self.worker.with_in_turn(|worker| self.find_next(py, worker))
     }
 
@@ -300,8 +351,9 @@ impl Consumer {
     }
 
     /// Call it where `_end_run` follows after any exception, also one from a signal.
-    fn _start_run(&self) {
+    fn _start_run(&self, py: Python<'_>) -> PyResult<()> {
         self.is_running.store(true, Ordering::Relaxed);
+        self.give_back_if_interrupted(py)
     }
 
     fn _end_attempt(
@@ -314,6 +366,10 @@ impl Consumer {
             Some(error) => self.fail_attempt(py, error),
             None => self.call(py, |consumer| outputs.commit(consumer)),
         }
+    }
+
+    fn _may_commit_wait(&self) -> PyResult<bool> {
+        self.worker.with(|worker| Ok(worker.consumer.may_commit_wait()))
     }
 
     /// `error` has ended the run. If it isn't one of the client, the current attempt doesn't count, and others can continue.

@@ -6,6 +6,7 @@ mod call;
 mod caller;
 mod cluster;
 mod consumer;
+mod consumer_loop;
 mod ending;
 mod error;
 mod event;
@@ -35,6 +36,8 @@ mod module {
     use crate::cluster::Cluster;
     #[pymodule_export]
     use crate::consumer::Consumer;
+    #[pymodule_export]
+    use crate::consumer_loop::ConsumerLoop;
     #[pymodule_export]
     use crate::event::{Ack, Event};
     #[pymodule_export]

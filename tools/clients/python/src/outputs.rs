@@ -130,6 +130,20 @@ impl Outputs {
         call(py, || self.with(|outputs| outputs.get(table, &key.0)))
     }
 
+    /// Like `get`, in an event loop: other tasks run while it waits for the cluster.
+    #[pyo3(signature = (table: "str", key: "_Data") -> "Coroutine[Any, Any, bytes | None]")]
+    fn get_async<'py>(
+        slf: &Bound<'py, Self>,
+        table: &Bound<'py, PyAny>,
+        key: &Bound<'py, PyAny>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        slf.py().import("tercet._asyncio")?.call_method1("get_from_state", (slf, table, key))
+    }
+
+    fn _is_cached(&self, py: Python<'_>, key: Data<'_>) -> PyResult<bool> {
+        call(py, || self.with(|outputs| Ok(outputs.is_cached(&key.0))))
+    }
+
     /// Adds an event that readers get when it is due. Its timer is set together with the other outputs. The
     /// arguments are those of `Publisher.publish_later`.
     #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, attributes=None, priority=0, timestamp_ns=None))]

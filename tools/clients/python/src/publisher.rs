@@ -82,13 +82,18 @@ impl Publisher {
     ) -> PyResult<Option<AsyncCall>> {
         let publisher = self.get()?;
         Options { attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
-            calls.try_start(Owner::of(self), true, || {
-                let sequence = publisher.try_start_publish(event).map_err(to_exception)?;
+            let mut sequence = None;
+            let call = calls.try_start(Owner::of(self), true, || {
+                sequence = publisher.try_start_publish(event).map_err(to_exception)?;
                 let publisher = publisher.clone();
                 Ok(sequence.map(|sequence| {
                     move |failure| publisher.finish_publish(sequence, failure).map(Ack::from)
                 }))
-            })
+            })?;
+            let publisher = publisher.clone();
+            Ok(call.zip(sequence).map(|(call, sequence)| {
+                call.with_failure_hook(move |is_cancelled| publisher.end_publish(sequence, is_cancelled))
+            }))
         })
     }
 

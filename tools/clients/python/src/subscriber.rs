@@ -126,7 +126,21 @@ impl Subscriber {
     }
 
     fn _find_next(&self, py: Python<'_>) -> PyResult<Option<Event>> {
-        self.0.with_in_turn(|reader| self.find(reader, |event, texts| texts.copy(py, event)))
+        self.0.with_in_turn(|reader| {
+            reader.subscriber.defer_questions(true);
+            let found = self.find(reader, |event, texts| texts.copy(py, event));
+            reader.subscriber.defer_questions(false);
+            found
+        })
+    }
+
+    /// Whether `_find_next` needs `_ask_leader`, which waits.
+    fn _has_question(&self) -> PyResult<bool> {
+        self.0.with(|reader| Ok(reader.subscriber.has_question()))
+    }
+
+    fn _ask_leader(&self, py: Python<'_>) -> PyResult<()> {
+        self.0.with(|reader| crate::call::call(py, || reader.subscriber.resolve_end_time()))
     }
 
     /// Some of the next events, and whether there are more.

@@ -31,6 +31,7 @@ pub struct Table {
     /// Its name, which is the topic of its events.
     #[pyo3(get)]
     name: String,
+    is_forced: bool,
     cluster: client::Cluster,
     clients: Pool<client::Table>,
 }
@@ -75,8 +76,9 @@ fn find_condition(
 }
 
 impl Table {
-    pub fn open(py: Python<'_>, cluster: &client::Cluster, name: &str) -> PyResult<Self> {
-        let table = Self { name: name.to_owned(), cluster: cluster.clone(), clients: Pool::default() };
+    pub fn open(py: Python<'_>, cluster: &client::Cluster, name: &str, is_forced: bool) -> PyResult<Self> {
+        let table =
+            Self { name: name.to_owned(), is_forced, cluster: cluster.clone(), clients: Pool::default() };
         // This checks the name.
         table.call(py, |_| Ok(()))?;
         Ok(table)
@@ -91,7 +93,7 @@ impl Table {
     }
 
     fn with_client<T>(&self, work: impl Fn(&mut client::Table) -> Result<T, Error>) -> Result<T, Error> {
-        self.clients.with(&self.name, || self.cluster.table(&self.name), work)
+        self.clients.with(&self.name, || Ok(self.cluster.table(&self.name)?.forced(self.is_forced)), work)
     }
 }
 

@@ -38,6 +38,9 @@ class Subscriber(Iterator[Event], AsyncIterator[Event]):
 class Consumer(Iterator[Event], AsyncIterator[Event]):
     def __anext__(self, /) -> Coroutine[Any, Any, Event]: ...
 
+class _ConsumerLoop(Iterator[Event], AsyncIterator[Event]):
+    def __anext__(self, /) -> Coroutine[Any, Any, Event]: ...
+
 class Watcher(Iterator[Change], AsyncIterator[Change]):
     def __anext__(self, /) -> Coroutine[Any, Any, Change]: ...
 

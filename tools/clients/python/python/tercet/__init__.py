@@ -54,7 +54,7 @@ Table.get_async = _async_calls.get_async
 Table.put_async = _async_calls.put_async
 Table.delete_async = _async_calls.delete_async
 Cluster.commit_async = _async_calls.commit_async
-_failed_calls.wrap_methods(Outputs, "send", "send_later", "cancel", "put", "delete", "get")
+_failed_calls.wrap_methods(Outputs, "send", "send_later", "cancel", "put", "delete", "get", "_is_cached")
 _failed_calls.wrap_methods(Transaction, "send", "send_later", "cancel", "put", "delete", "require")
 
 __all__ = [

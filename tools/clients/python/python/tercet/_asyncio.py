@@ -60,10 +60,28 @@ def wake(client: _Client) -> None:
             loop.call_soon_threadsafe(ready.set)
 
 
+async def _run_in_thread(work: Callable[..., _Result], *arguments: object) -> _Result:
+    """The thread holds its client, so even a cancelled task waits for it. Otherwise the task could not use or close the client."""
+    future = asyncio.get_running_loop().run_in_executor(None, work, *arguments)
+    try:
+        return await asyncio.shield(future)
+    except asyncio.CancelledError:
+        with contextlib.suppress(Exception):
+            await future
+        raise
+
+
+async def get_from_state(outputs: Outputs, table: str, key: str | bytes) -> bytes | None:
+    return outputs.get(table, key) if outputs._is_cached(key) else await _run_in_thread(outputs.get, table, key)
+
+
 async def find_next(client: _Client) -> Event | Change:
     """The next event or change of `async for`."""
     while (event := client._find_next()) is None:
-        await _wait(client)
+        if isinstance(client, Subscriber) and client._has_question():
+            await _run_in_thread(client._ask_leader)
+        else:
+            await _wait(client)
     return event
 
 
@@ -77,8 +95,12 @@ async def run(consumer: Consumer, handler: Callable[[Event, Outputs], object]) -
                 await _wait(consumer)
             await _handle(consumer, handler, *attempt)
     except StopAsyncIteration:
-        consumer._end_run(None)
+        await _run_in_thread(consumer._end_run, None)
+    except (Exception, asyncio.CancelledError) as error:
+        await _run_in_thread(consumer._end_run, error)
+        raise
     except BaseException as error:
+        # The loop ends, or the coroutine is closed, so nothing can be awaited.
         consumer._end_run(error)
         raise
 
@@ -94,7 +116,10 @@ async def _handle(
     except Exception as error:  # noqa: BLE001 (the handler's own)
         failure = error
     check_result(result)
-    consumer._end_attempt(outputs, failure)
+    if consumer._may_commit_wait():
+        await _run_in_thread(consumer._end_attempt, outputs, failure)
+    else:
+        consumer._end_attempt(outputs, failure)
 
 
 @dataclass
@@ -135,6 +160,7 @@ class LoopCalls:
             # A future keeps its loop alive.
             self._futures.pop(call.id, None)
         if isinstance(result, BaseException):
+            call.take_error()
             raise result
         return result
 
