@@ -94,7 +94,8 @@ pub(super) fn is_generated_name(name: &[u8]) -> bool {
 
 /// Removes [`LATER_PREFIX`]. A table of timers has the permissions of the resulting topic.
 pub fn strip_later(topic: &str) -> &str {
-    topic.trim_start_matches(LATER_PREFIX)
+    // `trim_start_matches` would prepare a search at each call.
+    std::iter::successors(Some(topic), |rest| rest.strip_prefix(LATER_PREFIX)).last().unwrap_or(topic)
 }
 
 /// Whether the topic is one of the cluster's own tables: that of a topic's timers, or of a consumer's retries. A reader gets such a topic

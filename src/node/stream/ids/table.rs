@@ -299,10 +299,24 @@ impl IdTable {
             let kept = ids_max.map_or(KEPT_ROWS, |max| 2 * max).min(self.limit_of(pool) / 2);
             let kept = if pool == DEFAULT_POOL { kept } else { 0 };
             let is_old = |row: &IdRow| now_ns - row.log_time_ns >= age_ns;
+            if self.pools[pool].size > kept {
+                self.preload_old(pool, is_old);
+            }
             let has_more = (0..FORGOTTEN_PER_ENTRY_MAX)
                 .all(|_| self.pools[pool].size > kept && self.forget_oldest(pool, is_old));
             self.has_overdue_rows |= has_more && self.pools[pool].size >= self.first_limit_of(pool) / 10 * 9;
         }
+    }
+
+    /// The removal of each row would otherwise wait for memory. Usually, the chain with the oldest start is the busiest one.
+    fn preload_old(&self, pool: usize, is_old: impl Fn(&IdRow) -> bool) {
+        let Some(Reverse(start)) = self.pools[pool].oldest.peek() else { return };
+        let old = self
+            .rows
+            .iter(self.chains[&start.owner])
+            .take(FORGOTTEN_PER_ENTRY_MAX)
+            .take_while(|row| is_old(row));
+        old.for_each(|row| self.rows.preload(row.key));
     }
 
     /// Forgets the oldest row of a pool that has rows, if `may_go` accepts that row.
