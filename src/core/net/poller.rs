@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Events, Poll, Registry};
+use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::mio_net::{AgentReadiness, AgentToken, MioNet};
 use super::shared_memory::ChannelSet;
@@ -86,6 +87,19 @@ impl Poller {
     pub fn wait(&mut self, timeout: Duration, report: &mut impl FnMut(u32, Readiness)) -> io::Result<()> {
         let has_changes = self.request_bells(report);
         self.poll(if has_changes { Duration::ZERO } else { timeout }, report)
+    }
+
+    /// Like [`Self::wait`], but the timeout is not rounded up to milliseconds. That costs a second system call.
+    pub fn wait_exactly(
+        &mut self,
+        timeout: Duration,
+        report: &mut impl FnMut(u32, Readiness),
+    ) -> io::Result<()> {
+        if !self.request_bells(report) {
+            let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
+            rustix::event::poll(&mut [PollFd::new(self.poll.registry(), PollFlags::IN)], Some(&timeout))?;
+        }
+        self.poll(Duration::ZERO, report)
     }
 
     /// The next change in shared memory makes the descriptor readable. True: earlier changes were reported.

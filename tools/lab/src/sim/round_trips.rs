@@ -1,4 +1,4 @@
-//! Scenarios that measure latency: the leader seals small batches early where that is faster, and only there.
+//! Scenarios that measure latency: the leader seals small batches early or late where that is faster, and only there.
 
 use std::collections::VecDeque;
 
@@ -8,6 +8,7 @@ use super::plan::Plan;
 use super::profile::Profile;
 use super::report::Violation;
 use tercet::base::clock::NS_PER_MS;
+use tercet::entry::Durability;
 
 /// The delay between two nodes, in each direction.
 const LINK_NS: u64 = 200_000;
@@ -32,6 +33,14 @@ pub(super) const ROUND_TRIPS: &[Profile] = &[
         reaches: &[rare::COMMITS_QUEUED],
         ..Profile::PLAIN
     },
+    Profile {
+        name: "waiting-clients",
+        about: "two clients send their next event when the last one is acknowledged",
+        adjust: wait_for_each_event,
+        script: Some(compare_with_flush),
+        reaches: &[rare::CLIENTS_GATHERED],
+        ..Profile::PLAIN
+    },
 ];
 
 fn publish_single_events(plan: &mut Plan) {
@@ -40,6 +49,17 @@ fn publish_single_events(plan: &mut Plan) {
     plan.publishers.truncate(1);
     plan.publishers[0].window = 1_000;
     plan.publishers[0].frame_events = 1;
+}
+
+fn wait_for_each_event(plan: &mut Plan) {
+    plan.calm();
+    plan.shape.segment_bytes = 8 << 20;
+    plan.shape.durability = Durability::Disk;
+    for publisher in &mut plan.publishers {
+        publisher.window = 1;
+        publisher.frame_events = 1;
+        publisher.pause_ns = 0;
+    }
 }
 
 impl Cluster {
@@ -90,6 +110,20 @@ fn compare_with_lone_event(cluster: &mut Cluster) -> Result<(), Violation> {
     if 100 * busy_ns > 115 * lone_ns {
         return Err(Violation::new("events don't wait for the round trip before them", what));
     }
+    Ok(())
+}
+
+fn compare_with_flush(cluster: &mut Cluster) -> Result<(), Violation> {
+    const FLUSH_NS: u64 = 2 * NS_PER_MS;
+    cluster.begin_round_trips()?;
+    cluster.world.borrow_mut().peer_delay_ns = 0;
+    cluster.nodes.iter_mut().for_each(|node| node.flush_ns = FLUSH_NS);
+    let median_ns = cluster.measure_latency(200, 0)?;
+    if 2 * median_ns > 3 * FLUSH_NS {
+        let what = format!("the p50 is {median_ns} ns, and a flush takes {FLUSH_NS} ns");
+        return Err(Violation::new("a waiting client waits for one commit", what));
+    }
+    cluster.coverage.count(rare::CLIENTS_GATHERED);
     Ok(())
 }
 

@@ -13,6 +13,8 @@ pub const TRANSFER_WON: &str = "transfer_won";
 pub const COMMITTED_UNFLUSHED: &str = "committed_before_own_flush";
 /// Commits waited for disks and in queues, and the leader sealed no batch early.
 pub const COMMITS_QUEUED: &str = "commits_queued";
+/// Two clients that wait for each acknowledgement have shared their entries.
+pub const CLIENTS_GATHERED: &str = "clients_gathered";
 /// A reformatted node joined again as a learner.
 pub const MEMBER_REPLACED: &str = "member_replaced";
 /// That learner became a voter.
