@@ -417,6 +417,10 @@ class Consumers(unittest.TestCase):
         for interrupt in [fail, fail_with_variable]:
             with CLUSTER.consumer("leaver", "left") as consumer, contextlib.suppress(ValueError):
                 interrupt(consumer)
+        with CLUSTER.consumer("leaver", "left") as consumer, contextlib.suppress(ValueError):
+            page = itertools.islice(consumer, 3)
+            for _ in page:
+                raise ValueError
         with CLUSTER.consumer("leaver", "left") as consumer:
             with contextlib.suppress(ValueError):
                 fail(consumer)

@@ -118,7 +118,8 @@ class Asyncio(unittest.TestCase):
                 async def handle(event: tercet.Event, outputs: tercet.Outputs) -> None:
                     frozen.enter_context(silent_node())
                     asyncio.get_running_loop().call_later(0.2, frozen.close)
-                    self.assertIsNone(await outputs.get_async("frozen-state", "a"))
+                    rows = await asyncio.gather(*(outputs.get_async("frozen-state", key) for key in "ab"))
+                    self.assertEqual(rows, [None, None])
                     frozen.enter_context(silent_node())
                     asyncio.get_running_loop().call_later(0.2, frozen.close)
                     outputs.send("thawed", "1")

@@ -40,6 +40,13 @@ struct Loops {
     is_interrupted: bool,
 }
 
+impl Loops {
+    /// The newest loop must be over. But a variable or a generator can keep its iterator, also after an exception.
+    fn close(&mut self) {
+        self.is_interrupted |= std::mem::take(&mut self.is_open);
+    }
+}
+
 struct Worker {
     consumer: client::Consumer,
     texts: Texts,
@@ -98,8 +105,8 @@ impl Consumer {
     fn begin_loop(slf: Bound<'_, Self>) -> PyResult<ConsumerLoop> {
         let own = slf.get();
         let mut loops = own.loops();
-        // A variable can keep the iterator of a loop that an exception has ended.
-        loops.is_interrupted |= std::mem::replace(&mut loops.is_open, true);
+        loops.close();
+        loops.is_open = true;
         loops.newest += 1;
         let number = loops.newest;
         drop(loops);
@@ -401,6 +408,7 @@ impl Consumer {
             // Ctrl-C is no failure of the attempt. The program's exception matters more than an error here.
             let _ = own.call(py, client::Consumer::abandon);
         }
+        own.loops().close();
         let flushed = if kind.is_none() && !own.worker.is_closed() { own.flush(py) } else { Ok(()) };
         close_and_wake(slf)?;
         flushed

@@ -72,7 +72,9 @@ async def _run_in_thread(work: Callable[..., _Result], *arguments: object) -> _R
 
 
 async def get_from_state(outputs: Outputs, table: str, key: str | bytes) -> bytes | None:
-    return outputs.get(table, key) if outputs._is_cached(key) else await _run_in_thread(outputs.get, table, key)
+    # The thread of a read holds the outputs, so concurrent reads take turns.
+    async with find_calls().queue_for(outputs):
+        return outputs.get(table, key) if outputs._is_cached(key) else await _run_in_thread(outputs.get, table, key)
 
 
 async def find_next(client: _Client) -> Event | Change:
@@ -124,7 +126,7 @@ async def _handle(
 
 @dataclass
 class _Queue:
-    """The tasks that wait for space in the window of one publisher."""
+    """The tasks that wait for space in the window of one publisher, or for the same outputs."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     tasks: int = 0
@@ -137,7 +139,7 @@ class LoopCalls:
         self.native = _AsyncCalls()
         self.process = os.getpid()
         self._futures: dict[int, asyncio.Future[Any]] = {}
-        self._queues: dict[Publisher | Caller, _Queue] = {}
+        self._queues: dict[Publisher | Caller | Outputs, _Queue] = {}
 
     def take_results(self) -> None:
         for number, result in self.native.take():
@@ -168,9 +170,9 @@ class LoopCalls:
         return publisher in self._queues
 
     @contextlib.asynccontextmanager
-    async def queue_for(self, publisher: Publisher | Caller) -> AsyncIterator[None]:
+    async def queue_for(self, owner: Publisher | Caller | Outputs) -> AsyncIterator[None]:
         """Lets tasks continue one after the other, so that their events keep their order."""
-        queue = self._queues.setdefault(publisher, _Queue())
+        queue = self._queues.setdefault(owner, _Queue())
         queue.tasks += 1
         try:
             async with queue.lock:
@@ -178,7 +180,7 @@ class LoopCalls:
         finally:
             queue.tasks -= 1
             if queue.tasks == 0:
-                del self._queues[publisher]
+                del self._queues[owner]
 
 
 _calls: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, LoopCalls] = weakref.WeakKeyDictionary()
