@@ -225,7 +225,7 @@ impl Retention {
         let free_bytes = match self.upkeep.space.is_short() {
             true => 0,
             // The measurement can be older than the reserve, or missing. Zero would say that this node is short.
-            false => measured.map_or(u64::MAX, |space| space.free_bytes.max(segment_bytes)),
+            false => measured.map_or(0, |space| space.free_bytes).max(segment_bytes),
         };
         Some(DiskSpace { free_bytes, segment_bytes })
     }
