@@ -1,7 +1,7 @@
 //! `tercet.Consumer`.
 
 use std::os::fd::RawFd;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use pyo3::exceptions::{PyBaseException, PyException, PyKeyError};
 use pyo3::prelude::*;
 
 use crate::call::{AsClient, Found, Timeout, arm, call, call_for, copy_descriptor, wait_for};
-use crate::consumer_loop::ConsumerLoop;
 use crate::ending::unless_ending;
 use crate::error::{bad_input, class, to_exception};
 use crate::event::{Event, Texts};
 use crate::handle::Handle;
+use crate::loops::{Loops, find_current_frame, is_left_normally};
 use crate::outputs::Outputs;
 
 /// Reads events, and continues where it stopped: the cluster stores its position. For one thread at a time.
@@ -28,23 +28,6 @@ pub struct Consumer {
     /// `run` has it, so the handler can't use it.
     is_running: AtomicBool,
     loops: Mutex<Loops>,
-}
-
-#[derive(Default)]
-struct Loops {
-    /// The number of the newest loop.
-    newest: u64,
-    /// The iterator of that loop still exists.
-    is_open: bool,
-    /// An exception may have ended that loop in the middle of its event.
-    is_interrupted: bool,
-}
-
-impl Loops {
-    /// The newest loop must be over. But a variable or a generator can keep its iterator, also after an exception.
-    fn close(&mut self) {
-        self.is_interrupted |= std::mem::take(&mut self.is_open);
-    }
 }
 
 struct Worker {
@@ -104,32 +87,15 @@ impl Consumer {
 
     fn begin_loop(slf: Bound<'_, Self>) -> PyResult<ConsumerLoop> {
         let own = slf.get();
-        let mut loops = own.loops();
-        loops.close();
-        loops.is_open = true;
-        loops.newest += 1;
-        let number = loops.newest;
-        drop(loops);
-        let new = ConsumerLoop::new(slf.clone().unbind(), number);
+        let number = own.loops().begin();
+        let new = ConsumerLoop { consumer: slf.clone().unbind(), number, frame: AtomicUsize::new(0) };
         own.give_back_if_interrupted(slf.py()).map(|()| new)
-    }
-
-    pub fn end_loop(&self, number: u64, is_interrupted: bool) {
-        let mut loops = self.loops();
-        if number == loops.newest {
-            loops.is_open = false;
-            loops.is_interrupted |= is_interrupted;
-        }
     }
 
     /// Call this before anything that would mark the current event as done.
     fn give_back_if_interrupted(&self, py: Python<'_>) -> PyResult<()> {
-        let is_interrupted = std::mem::take(&mut self.loops().is_interrupted);
+        let is_interrupted = self.loops().take_interruption();
         if is_interrupted { self.call(py, client::Consumer::give_back) } else { Ok(()) }
-    }
-
-    pub fn wait_for_next(&self, py: Python<'_>) -> PyResult<Option<Event>> {
-        self.next(py, Timeout::FOREVER)
     }
 
     /// Like `next`. Never waits.
@@ -288,7 +254,7 @@ impl Consumer {
     }
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Event>> {
-        self.wait_for_next(py)
+        self.next(py, Timeout::FOREVER)
     }
 
     /// Like `run`, in an event loop: the handler can be a coroutine function, and other tasks run while it
@@ -412,5 +378,43 @@ impl Consumer {
         let flushed = if kind.is_none() && !own.worker.is_closed() { own.flush(py) } else { Ok(()) };
         close_and_wake(slf)?;
         flushed
+    }
+}
+
+/// The events of a consumer, for one loop.
+#[pyclass(frozen, module = "tercet", name = "_ConsumerLoop")]
+pub struct ConsumerLoop {
+    consumer: Py<Consumer>,
+    number: u64,
+    /// The address of the frame that has asked for the last event. Zero: none has.
+    frame: AtomicUsize,
+}
+
+#[pymethods]
+impl ConsumerLoop {
+    fn __iter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __next__(&self, py: Python<'_>) -> PyResult<Option<Event>> {
+        self.frame.store(find_current_frame(py), Ordering::Relaxed);
+        self.consumer.get().next(py, Timeout::FOREVER)
+    }
+
+    fn __aiter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __anext__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        self.frame.store(find_current_frame(py), Ordering::Relaxed);
+        py.import("tercet._asyncio")?.call_method1("find_next", (&self.consumer,))
+    }
+}
+
+impl Drop for ConsumerLoop {
+    fn drop(&mut self) {
+        let frame = *self.frame.get_mut();
+        let is_interrupted = frame != 0 && !is_left_normally(frame);
+        self.consumer.get().loops().end(self.number, is_interrupted);
     }
 }

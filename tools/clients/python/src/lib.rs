@@ -6,13 +6,13 @@ mod call;
 mod caller;
 mod cluster;
 mod consumer;
-mod consumer_loop;
 mod ending;
 mod error;
 mod event;
 mod handle;
 mod hint;
 mod log;
+mod loops;
 mod outputs;
 mod pickle;
 mod publisher;
@@ -35,9 +35,7 @@ mod module {
     #[pymodule_export]
     use crate::cluster::Cluster;
     #[pymodule_export]
-    use crate::consumer::Consumer;
-    #[pymodule_export]
-    use crate::consumer_loop::ConsumerLoop;
+    use crate::consumer::{Consumer, ConsumerLoop};
     #[pymodule_export]
     use crate::event::{Ack, Event};
     #[pymodule_export]
