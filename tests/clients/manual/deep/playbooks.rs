@@ -194,7 +194,7 @@ fn inspection() {
     terminal.assert_all_used_except(&[]);
 
     let mut upgrade = open("upgrade", &cluster);
-    upgrade.run("downgrade_possible").expect_part("[3,10,false]");
+    upgrade.run("downgrade_possible").expect_part("[3,11,false]");
     upgrade.shell("tercet status --json | jq '.nodes[].version'").expect_part(env!("CARGO_PKG_VERSION"));
 
     let client = Cluster::new(&cluster.server(0)).expect("an address");
