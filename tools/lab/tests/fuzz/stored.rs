@@ -26,8 +26,8 @@ use crate::alloc::with_memory_limit;
 use crate::checksums::{self, FORMS, Form, read_u32, read_u64, write_crc};
 use crate::fixture;
 
-/// Memory limit for a configuration with seven members.
-const CONFIGURATION_BYTES_MAX: usize = 1024;
+/// Memory limit for a configuration with seven members, and its empty list of origins.
+const CONFIGURATION_BYTES_MAX: usize = 1024 + size_of::<Vec<tercet::entry::Origin>>();
 /// Memory limit for a hard state with seven pins.
 const HARD_STATE_BYTES_MAX: usize = 1024;
 
