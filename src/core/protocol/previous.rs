@@ -7,7 +7,7 @@
 
 use super::archive::ArchiveQuestion;
 use super::client::{AdvanceOutcome, ClientMessage, PublishError, RequestErrorCode, ServerMessage, Work};
-use super::frame::{Frame, Protocol, ProtocolError, TEXT_BYTES_MAX};
+use super::frame::{Fields, Frame, FrameWriter, Protocol, ProtocolError, TEXT_BYTES_MAX, kind};
 use crate::base::ids::GroupId;
 use crate::entry::explain_loss;
 
@@ -19,7 +19,9 @@ impl Protocol {
     pub fn encode_request(self, message: &ClientMessage<'_>, group: GroupId, out: &mut Vec<u8>) {
         match *message {
             ClientMessage::Work(work) if self == Self::Previous => {
-                ClientMessage::Work(Work { filter: "", ..work }).encode(group, out);
+                let mut frame = FrameWriter::begin(out, kind::WORK, group);
+                work.put_without_filter(&mut frame);
+                frame.finish();
             }
             _ => message.encode(group, out),
         }
@@ -27,7 +29,12 @@ impl Protocol {
 
     /// Decodes a client's message from a frame of this protocol.
     pub fn decode_request(self, frame: Frame<'_>) -> Result<ClientMessage<'_>, ProtocolError> {
-        ClientMessage::decode(frame)
+        if self != Self::Previous || frame.header.kind != kind::WORK {
+            return ClientMessage::decode(frame);
+        }
+        let mut fields = Fields::without_tail(&frame)?;
+        let work = Work::read_without_filter(&mut fields)?;
+        fields.finish().map(|()| ClientMessage::Work(work))
     }
 
     /// Why a client must not send this message to a node of this protocol, which would close the connection.

@@ -28,7 +28,7 @@ pub struct Work<'a> {
     pub is_new: bool,
     /// The CRC32 of the worker's topic filter. All workers that get partitions have the same one.
     pub filter_crc: u32,
-    /// The filter itself, which takes the rest of the frame. It is empty in protocol 10.
+    /// The filter itself. Empty: the worker speaks protocol 10.
     pub filter: &'a str,
     /// A random number, the same on all connections of this worker.
     pub worker: u64,
@@ -81,6 +81,18 @@ pub struct WorkerRow<'a> {
 
 impl<'a> Field<'a> for Work<'a> {
     fn put(&self, out: &mut impl ByteWriter) {
+        self.put_without_filter(out);
+        put_text(out, self.filter, STORED_FILTER_BYTES_MAX);
+    }
+
+    fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
+        let work = Self::read_without_filter(f)?;
+        Ok(Self { filter: f.text("filter", STORED_FILTER_BYTES_MAX)?, ..work })
+    }
+}
+
+impl<'a> Work<'a> {
+    pub(in super::super) fn put_without_filter(&self, out: &mut impl ByteWriter) {
         out.put_u64(self.request_id);
         put_text(out, self.name, PRODUCER_NAME_BYTES_MAX);
         [self.is_shared, self.is_new].into_iter().for_each(|flag| put_bool(out, flag));
@@ -90,10 +102,9 @@ impl<'a> Field<'a> for Work<'a> {
             .into_iter()
             .for_each(|it| out.put_u64(it));
         [self.is_free, self.can_wait].into_iter().for_each(|flag| put_bool(out, flag));
-        out.put(self.filter.as_bytes());
     }
 
-    fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
+    pub(in super::super) fn read_without_filter(f: &mut Fields<'a>) -> Result<Self, ProtocolError> {
         Ok(Self {
             request_id: f.u64("request_id")?,
             name: f.text("name", PRODUCER_NAME_BYTES_MAX)?,
@@ -108,11 +119,7 @@ impl<'a> Field<'a> for Work<'a> {
             offset: f.offset("offset")?,
             is_free: f.bool("is_free")?,
             can_wait: f.bool("can_wait")?,
-            filter: {
-                let bytes = f.rest();
-                let text = str::from_utf8(bytes).ok().filter(|text| text.len() <= STORED_FILTER_BYTES_MAX);
-                text.ok_or_else(|| f.bad_field("filter", bytes.len() as u64))?
-            },
+            filter: "",
         })
     }
 }
