@@ -76,11 +76,22 @@ impl Choices {
     }
 
     pub fn filter(&mut self, model: &Model) -> Vec<&'static str> {
+        self.filter_of(model, |_| true)
+    }
+
+    /// A consumer that names a table is refused if a row's event is deleted. `cli::topic_changes` tests that.
+    pub fn consumer_filter(&mut self, model: &Model) -> Vec<&'static str> {
+        self.filter_of(model, |part| !selects(part, TABLE))
+    }
+
+    fn filter_of(&mut self, model: &Model, is_allowed: impl Fn(&str) -> bool) -> Vec<&'static str> {
         if self.is_one_in(8) {
             return vec![ALL];
         }
         let count = self.pick(&[1, 1, 2, 2, 3]);
-        let mut filter = Vec::from_iter((0..count).map(|_| self.filter_part(model, |part| part != ALL)));
+        let mut filter = Vec::from_iter(
+            (0..count).map(|_| self.filter_part(model, |part| part != ALL && is_allowed(part))),
+        );
         filter.sort_unstable();
         filter.dedup();
         filter

@@ -292,7 +292,7 @@ impl History {
 
     fn stop_consumer(&mut self, driver: &mut Driver, start: Start) {
         let name = format!("stopped-{}", self.stopped.len());
-        let filter = self.choices.filter(&self.model);
+        let filter = self.choices.consumer_filter(&self.model);
         self.note(&format!("open and stop the consumer {name} of {filter:?} at {start:?}"));
         let start_text = if start == Start::Earliest { "earliest" } else { "latest" };
         driver.ok("reader", [&[&name, "", start_text, ""], &filter[..]].concat());

@@ -193,7 +193,7 @@ impl Trial<'_> {
     }
 
     pub fn try_new_consumer(&mut self, name: &str, door: Door) {
-        let reader = Reader::new(self.choices.filter(&self.model));
+        let reader = Reader::new(self.choices.consumer_filter(&self.model));
         let start = self.pick_start(door, &reader);
         let reader = self.model.start(&reader, start);
         let has_events = self.model.events.iter().any(|it| reader.wants(it));
