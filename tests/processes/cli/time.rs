@@ -408,7 +408,7 @@ fn deleted_timer_rows_stop_no_consumer() {
     subscribe("--consumer all").expect_code(0);
     subscribe(auditor).expect_code(0);
     command(&cluster, "publish --topic due --after 1h", "a\nb\n").expect_code(0);
-    cluster.wait_deleted(2);
+    cluster.wait_unreadable("tercet.later.due", 2);
     let status = |name| client(&cluster).consumer_status(name).expect("a leader");
     assert_eq!(status("all").time_waiting, Some(Duration::ZERO));
     assert_eq!(status("auditor").deleted_unread, 2);
@@ -418,7 +418,7 @@ fn deleted_timer_rows_stop_no_consumer() {
 
     command(&cluster, "publish --topic due --after 0s", "fired").expect_code(0);
     wait_for("the timer", || (list(&cluster).len() == 2).then_some(()));
-    cluster.wait_deleted(5);
+    cluster.wait_unreadable("due", 5);
     assert!(subscribe("--consumer all").expect_code(1).stderr.contains("consumer reset"));
 }
 

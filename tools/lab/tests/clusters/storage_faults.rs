@@ -523,24 +523,34 @@ fn start_on_lossy_disks(durability: Durability) -> Option<(Vec<LossyDisk>, TestC
 /// The last events were only in the cache of the broken file system, and on nodes that are down.
 #[test]
 fn memory_node_notices_that_its_disk_was_mounted_again() {
-    let Some((mut disks, mut cluster)) = start_on_lossy_disks(Durability::Memory) else { return };
-    let broken = (cluster.leader() + 1) % 3;
-    cluster.publish("a\n");
-    if !disks[broken].break_to_read_only().unwrap() {
-        skip(Skip::KernelLacksFault, "it can't trigger an error of ext4");
-        return;
+    // The node flushes once a second. If it does so just before the fault, it loses nothing, and the test starts again.
+    for _ in 0..10 {
+        let Some((mut disks, mut cluster)) = start_on_lossy_disks(Durability::Memory) else { return };
+        let broken = (cluster.leader() + 1) % 3;
+        cluster.publish("a\n");
+        let stored = cluster.wait_in_sync()[broken]["last_index"].as_u64().unwrap();
+        if !disks[broken].break_to_read_only().unwrap() {
+            skip(Skip::KernelLacksFault, "it can't trigger an error of ext4");
+            return;
+        }
+        cluster.publish("b\n");
+        assert_eq!(cluster.nodes[broken].wait_end(), Some(6), "{}", cluster.nodes[broken].stderr());
+        let others = [(broken + 1) % 3, (broken + 2) % 3];
+        others.iter().for_each(|at| cluster.nodes[*at].kill());
+        disks[broken].restore().unwrap();
+        cluster.nodes[broken].start();
+        let (is_in_doubt, last_index) = wait_for("the node's status", || {
+            let status = cluster.status()[broken].take();
+            status["in_doubt"].as_bool().zip(status["last_index"].as_u64())
+        });
+        assert!(is_in_doubt || last_index >= stored, "the node has lost entries, and doesn't know it");
+        others.iter().for_each(|at| cluster.nodes[*at].start());
+        cluster.assert_events(b"a\nb\n");
+        if is_in_doubt {
+            return;
+        }
     }
-    cluster.publish("b\n");
-    assert_eq!(cluster.nodes[broken].wait_end(), Some(6), "{}", cluster.nodes[broken].stderr());
-    let others = [(broken + 1) % 3, (broken + 2) % 3];
-    others.iter().for_each(|at| cluster.nodes[*at].kill());
-    disks[broken].restore().unwrap();
-    cluster.nodes[broken].start();
-    wait_for("the node knows that it may have lost events", || {
-        (cluster.status()[broken]["in_doubt"] == true).then_some(())
-    });
-    others.iter().for_each(|at| cluster.nodes[*at].start());
-    cluster.assert_events(b"a\nb\n");
+    panic!("the disk never lost an entry");
 }
 
 #[test]
