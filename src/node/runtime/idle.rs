@@ -1,13 +1,13 @@
 //! Idle strategies: what a thread does when its agents have no work.
 //!
 //! Spinning saves the time of a wake-up, but takes a core from other threads. So the choice depends on the setting, on the time
-//! without work, and on whether the thread has its own core. This file only decides; the runner spins, yields or sleeps.
+//! without work, and on who else may need the thread's core. This file only decides; the runner spins, yields or sleeps.
 
 use tercet_core::base::clock::NS_PER_MS;
 
 use crate::settings::IdleStrategy;
 
-/// A thread without its own core lets others run after this time without work.
+/// A thread that shares its core with the node's sleeping threads lets them run after this time without work.
 const YIELD_AFTER_NS: u64 = 200_000;
 /// With `backoff`, a thread sleeps after this time. So it stays awake at 1,000 events/s, but not between heartbeats.
 const SLEEP_AFTER_NS: u64 = 2 * NS_PER_MS;
@@ -19,16 +19,26 @@ pub(super) enum Step {
     Sleep,
 }
 
+/// Who else may need the core of a thread.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Neighbours {
+    None,
+    /// Only threads of this node, which mostly sleep.
+    OwnThreads,
+    /// The thread isn't pinned. So it can share its core with the very thread or process for which it waits.
+    Unknown,
+}
+
 pub(super) struct IdleState {
     idle: IdleStrategy,
-    has_own_core: bool,
+    neighbours: Neighbours,
     /// The time of the first turn without work, until a turn has work.
     since_ns: Option<u64>,
 }
 
 impl IdleState {
-    pub(super) const fn new(idle: IdleStrategy, has_own_core: bool) -> Self {
-        Self { idle, has_own_core, since_ns: None }
+    pub(super) const fn new(idle: IdleStrategy, neighbours: Neighbours) -> Self {
+        Self { idle, neighbours, since_ns: None }
     }
 
     /// How long the thread has had no work.
@@ -45,7 +55,8 @@ impl IdleState {
         match (self.idle, self.idle_ns(now_ns)) {
             // `park` also chooses this after work, because a thread looks once more before it sleeps.
             (IdleStrategy::Park, _) | (IdleStrategy::Backoff, SLEEP_AFTER_NS..) => Step::Sleep,
-            (_, YIELD_AFTER_NS..) if !self.has_own_core => Step::Yield,
+            (_, YIELD_AFTER_NS..) if self.neighbours == Neighbours::OwnThreads => Step::Yield,
+            _ if self.neighbours == Neighbours::Unknown && self.since_ns.is_some() => Step::Yield,
             (IdleStrategy::Backoff | IdleStrategy::Spin, _) => Step::Again,
         }
     }
@@ -53,11 +64,11 @@ impl IdleState {
 
 #[cfg(test)]
 mod tests {
-    use super::{IdleState, IdleStrategy, SLEEP_AFTER_NS, Step, YIELD_AFTER_NS};
+    use super::{IdleState, IdleStrategy, Neighbours, SLEEP_AFTER_NS, Step, YIELD_AFTER_NS};
 
     /// The step after each turn. A turn has its time, and whether it had work.
     fn steps<const N: usize>(idle: IdleStrategy, turns: [(u64, bool); N]) -> [Step; N] {
-        let mut state = IdleState::new(idle, false);
+        let mut state = IdleState::new(idle, Neighbours::OwnThreads);
         turns.map(|(now_ns, has_worked)| {
             state.note_turn(has_worked, now_ns);
             state.next_step(now_ns)
@@ -84,8 +95,17 @@ mod tests {
 
     #[test]
     fn thread_on_its_own_core_never_yields() {
-        let mut state = IdleState::new(IdleStrategy::Spin, true);
+        let mut state = IdleState::new(IdleStrategy::Spin, Neighbours::None);
         state.note_turn(false, 0);
         assert_eq!(state.next_step(u64::MAX), Step::Again);
+    }
+
+    #[test]
+    fn unpinned_thread_yields_without_work() {
+        let mut state = IdleState::new(IdleStrategy::Spin, Neighbours::Unknown);
+        state.note_turn(true, 0);
+        assert_eq!(state.next_step(0), Step::Again);
+        state.note_turn(false, 0);
+        assert_eq!(state.next_step(0), Step::Yield);
     }
 }

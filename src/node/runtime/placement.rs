@@ -10,6 +10,7 @@ use core_affinity::CoreId;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tercet_core::base::ids::NodeId;
 
+use super::idle::Neighbours;
 use crate::agent::rings::AgentRole;
 use crate::settings::{IdleStrategy, ServicePlace, ThreadSettings, ThreadingMode};
 
@@ -29,9 +30,13 @@ pub(super) struct ThreadPlan {
 }
 
 impl ThreadPlan {
-    /// `others` are the cores of the threads that are not pinned.
-    pub fn has_own_core(&self, others: &CpuSet) -> bool {
-        self.core.is_some_and(|core| !others.is_set(core))
+    /// `others` are the cores of the threads that are not pinned, if any thread is pinned.
+    pub fn find_neighbours(&self, others: Option<&CpuSet>) -> Neighbours {
+        match self.core.zip(others) {
+            None => Neighbours::Unknown,
+            Some((core, others)) if others.is_set(core) => Neighbours::OwnThreads,
+            Some(_) => Neighbours::None,
+        }
     }
 
     /// A thread that parks, and has no place in `threads.cores`.
@@ -308,6 +313,7 @@ mod tests {
         assert_eq!(others(&[1, 2, 3, 4], &[0, 1, 2, 3, 4]), cpu_set(&[0, 3]), "the reader parks");
         assert_eq!(others(&[1], &[1]), cpu_set(&[1]), "no core is left");
         let node = &spinning(ThreadingMode::Shared, [1]).plan_threads(&PEERS, false)[0];
-        assert!(node.has_own_core(&cpu_set(&[0])) && !node.has_own_core(&cpu_set(&[1])));
+        let neighbours = [0, 1].map(|other| node.find_neighbours(Some(&cpu_set(&[other]))));
+        assert_eq!(neighbours, [super::Neighbours::None, super::Neighbours::OwnThreads]);
     }
 }
