@@ -80,7 +80,7 @@ pub struct BenchOptions {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16_384))]
     pub window: Option<u16>,
     /// Measure calls: the started nodes run a service that replies with 8 bytes, and latency counts to that reply. With --spin,
-    /// the node's own thread runs the service, unless TERCET_THREADS_SERVICE is set. Only without --servers
+    /// the node's own thread runs the service, unless TERCET_THREADS_SERVICE is set. With --servers, the nodes need --echo-service
     #[arg(long)]
     pub call: bool,
     /// Also measure the time until a subscriber has the event. It reads from a follower

@@ -27,8 +27,8 @@ pub struct RunOptions {
     /// DANGER: may permanently lose acknowledged events. Use only if the node's error message tells you to
     #[arg(long)]
     pub accept_loss: bool,
-    /// Run the service of `tercet bench --call`
-    #[arg(long, hide = true)]
+    /// Run the service of `tercet bench --call`, on all nodes of a cluster for measurements
+    #[arg(long)]
     pub echo_service: bool,
 }
 

@@ -166,9 +166,7 @@ fn bench_measures_replies() {
     let load = "--call --rate max --size 64 --duration 300ms --warmup 0s";
     let sleeping = start(&format!("bench --nodes 1 {load}"), &[]).wait().expect_code(0).text();
     assert!(sleeping.contains("\nreply "), "{sleeping}");
-    for flags in ["--call --timers 5", "--call --servers 127.0.0.1:1"] {
-        start(&format!("bench {flags}"), &[]).wait().expect_code(2).expect_line("--call");
-    }
+    start("bench --call --timers 5", &[]).wait().expect_code(2).expect_line("--call");
     if find_node_core().is_some() {
         let result = start(&format!("{SPIN} --shared-memory {load}"), &[]).wait().expect_code(0).json();
         assert!(result["call"] == true && result["events"].as_u64() > Some(0), "{result}");
