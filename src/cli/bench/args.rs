@@ -79,7 +79,7 @@ pub struct BenchOptions {
     /// Maximum number of events in flight on each connection. Default: 16384
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16_384))]
     pub window: Option<u16>,
-    /// Measure calls: the started nodes run a service that replies with 8 bytes, and latency counts to that reply. With --spin,
+    /// Measure calls: the started nodes run a service that replies with 8 bytes, and latency counts to that reply. With shared threads,
     /// the node's own thread runs the service, unless TERCET_THREADS_SERVICE is set. With --servers, the nodes need --echo-service
     #[arg(long)]
     pub call: bool,

@@ -107,7 +107,7 @@ impl OwnCluster {
             threads.cores.clone_from(&nodes[0].pinned);
         }
         threads.mode = threads.resolved_mode(peers);
-        if options.call && threads.idle == IdleStrategy::Spin && threads.mode == ThreadingMode::Shared {
+        if options.call && threads.mode == ThreadingMode::Shared {
             sources.environment.insert(0, ("TERCET_THREADS_SERVICE".to_owned(), "node".to_owned()));
         }
         Ok(Self { sources, nodes, threads })

@@ -208,7 +208,10 @@ const INVALID_VALUES: &[(&str, &str)] = &[
     ("[producers]\nnames_max = 0", "t.toml:13: producers.names_max: 0 is out of range"),
     ("[threads]\nmode = \"fast\"", "t.toml:13: threads.mode: 'fast' is not one of auto, shared, dedicated"),
     ("[threads]\nidle = \"nap\"", "t.toml:13: threads.idle: 'nap' is not one of park, backoff, spin"),
-    ("[threads]\nservice = \"node\"", "t.toml:13: threads.service: \"node\" needs threads.idle = \"spin\""),
+    (
+        "[threads]\nservice = \"node\"\nmode = \"dedicated\"",
+        "t.toml:13: threads.service: \"node\" needs threads.mode = \"shared\"",
+    ),
     ("[threads]\nservice = 2\ncores = [2]", "t.toml:13: threads.service: core 2 is in threads.cores too"),
     (
         "[threads]\nservice = \"own\"",
