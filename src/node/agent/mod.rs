@@ -54,6 +54,11 @@ pub trait Agent {
         false
     }
 
+    /// Whether this agent's last turn has left urgent work for its thread, which the later agents of the pass should not delay.
+    fn has_urgent_output(&self) -> bool {
+        false
+    }
+
     /// Called once before the thread ends, to flush what must be flushed.
     fn on_close(&mut self) {}
 }

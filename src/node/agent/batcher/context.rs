@@ -39,6 +39,8 @@ pub struct Context {
     pub log_backlog: Backlog<LogCommand>,
     pub reply_backlog: Backlog<BatcherReply>,
     pub callers: Callers,
+    /// See [`Agent::has_urgent_output`](crate::agent::Agent::has_urgent_output). Each turn resets it.
+    pub has_urgent_output: bool,
     pub control: Control,
     /// The term and its leader, as clients were notified last.
     pub announced_leader: (Term, Option<NodeId>),
