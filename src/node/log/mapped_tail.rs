@@ -1,4 +1,4 @@
-//! The *mapped tail*: a small file with a copy of the staged entries, for spinning nodes of a `memory` cluster (decision 0024).
+//! The *mapped tail*: a small file with a copy of the staged entries, for the nodes of a `memory` cluster (decision 0024).
 //!
 //! There an entry is stable once the page cache has it. A write to the segment needs a system call, but a copy into a mapping doesn't. So
 //! the node acknowledges the copy, and writes the segment later. Mapping the segment itself would stall the node: each flush protects the
@@ -18,7 +18,7 @@ use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::layout::TAIL_NAME;
 use super::zeros::write_zeros;
 
-/// A node that is never idle writes the segment when the file is full. A larger file would make that pause longer, and raise the p99.
+/// A node writes the segment when the file is full. A larger file would make that pause longer, and raise the p99.
 pub(super) const TAIL_BYTES_MAX: u64 = 16 << 10;
 
 pub(super) struct MappedTail<F> {

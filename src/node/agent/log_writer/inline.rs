@@ -1,7 +1,7 @@
 //! Writes of the thread `node`, which saves two wake-ups by not passing entries to `log-writer` (decision 0024).
 //!
 //! The other agents of `node` wait meanwhile, so these writes leave all other work to the next turn of `log-writer`. If the store has a
-//! mapped tail, they only copy the entries. A later call without new entries writes the segment, and so does each turn.
+//! mapped tail, they only copy the entries. The segment gets them when the tail is full, or in the next turn of `log-writer`.
 
 use tercet_core::base::clock::Clock;
 use tercet_core::entry::Durability;
@@ -23,8 +23,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
                 count == 1 && self.rings.commit_tail.is_disk_awaited() && !self.store.has_background_work()
             }
             (Some(LogCommand::Append(entry)), Durability::Memory) => count * entry.len_bytes() <= bytes_max,
-            (Some(_), _) => false,
-            (None, _) => self.store.has_entries_in_tail(),
+            _ => false,
         };
         is_quick
             && !self.failed

@@ -14,7 +14,7 @@ use crate::log::mapped_tail::{MappedTail, TAIL_BYTES_MAX};
 /// The mapped tail of a store, and whether it should have one.
 pub(super) struct TailState<F> {
     file: Option<MappedTail<F>>,
-    /// The node spins, and its file system isn't known to be unsuitable.
+    /// The thread `node` writes entries itself, and the file system isn't known to be unsuitable.
     is_wanted: bool,
     /// The system has refused the file while this segment was the active one.
     refused_seq: Option<u64>,
@@ -25,8 +25,7 @@ impl<F> TailState<F> {
 }
 
 impl<D: Disk> LogStore<D> {
-    /// For a node that spins. Other nodes have no time between an acknowledgement and their sleep in which they could write the segment.
-    /// Only a log with durability `memory` gets the file.
+    /// For a node whose thread `node` writes entries itself. Only a log with durability `memory` gets the file.
     pub const fn want_mapped_tail(&mut self) {
         self.tail.is_wanted = true;
     }

@@ -175,7 +175,7 @@ impl Site<'_> {
                 SimService::start_all(self, &batcher.commit_tail, control);
             replies = of_dispatcher;
             let mut store = booted.store;
-            // Like nodes that spin.
+            // Like nodes with shared threads.
             if !self.seed.is_multiple_of(4) {
                 store.want_mapped_tail();
             }
