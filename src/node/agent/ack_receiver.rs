@@ -1,7 +1,7 @@
-//! The ack receiver: reads one peer's messages from the stream that the peer dialled, verifies them and forwards them
-//! to the batcher. An invalid frame closes the connection and has no other effect.
+//! The ack receiver: reads one peer's messages, verifies them and forwards them to the batcher. An invalid frame closes the connection
+//! and has no other effect. The peer writes to the stream that it has dialled, or to the *return path* of this node's stream.
 //!
-//! Despite its name, it reads every kind of message, so on a follower also the leader's entries. It changes only its own stream. If
+//! Despite its name, it reads every kind of message, so on a follower also the leader's entries. It changes only its own streams. If
 //! the batcher's ring is full, it holds one message and stops reading, so that TCP slows the peer down.
 
 use tercet_core::base::ids::GroupId;
@@ -14,7 +14,7 @@ use super::Agent;
 use super::connections::connection::{InboxSize, PeerStream};
 use super::counters::AckReceiverCounters;
 use super::rings::ReceiverRings;
-use super::rings::commands::{LinkClosed, PeerMessage, PeerMessageBody};
+use super::rings::commands::{Direction, LinkClosed, PeerMessage, PeerMessageBody};
 use crate::protocol::peer::{PeerFrame, PeerHelloReply, decode_peer_frame};
 
 /// The bytes that one turn reads. With `FRAMES_LIMIT`, this keeps a fast peer from delaying the thread's other agents.
@@ -24,7 +24,13 @@ const FRAMES_LIMIT: usize = 64;
 
 pub struct AckReceiver<N: Net> {
     group: GroupId,
-    stream: PeerStream<N>,
+    net: N,
+    /// The index is the [`Direction`].
+    streams: [PeerStream<N::Stream>; 2],
+    /// The number of streams that the peer has dialled so far.
+    stream_count: u64,
+    /// The last of them has closed, and the conductor does not know it yet. The end of a return path is reported by the sender.
+    is_lost: bool,
     rings: ReceiverRings<N::Stream>,
     /// A verified message that did not fit in the batcher's ring.
     held: Option<PeerMessage>,
@@ -38,18 +44,20 @@ impl<N: Net> Agent for AckReceiver<N> {
 
     fn do_work(&mut self, _now_ns: u64, readiness: &[Readiness]) -> usize {
         let mut work = self.take_streams();
-        self.stream.note(readiness);
-        work += self.receive();
-        let closed = LinkClosed::Inbound { stream_count: self.stream.count };
-        if self.stream.is_lost && self.rings.to_conductor.push(closed).is_ok() {
-            self.stream.is_lost = false;
+        for direction in [Direction::Forward, Direction::Return] {
+            self.streams[direction as usize].note(readiness);
+            work += self.receive(direction);
+        }
+        let closed = LinkClosed::Inbound { stream_count: self.stream_count };
+        if self.is_lost && self.rings.to_conductor.push(closed).is_ok() {
+            self.is_lost = false;
             work += 1;
         }
         work
     }
 
     fn is_stalled(&self) -> bool {
-        self.held.is_some() || self.stream.is_lost
+        self.held.is_some() || self.is_lost
     }
 }
 
@@ -59,7 +67,10 @@ impl<N: Net> AckReceiver<N> {
         Self {
             group,
             counters: AckReceiverCounters::new(counters, rings.peer.0),
-            stream: PeerStream::new(net, INBOX_SIZE),
+            net,
+            streams: [Direction::Forward, Direction::Return].map(|it| PeerStream::new(it, INBOX_SIZE)),
+            stream_count: 0,
+            is_lost: false,
             rings,
             held: None,
         }
@@ -69,17 +80,28 @@ impl<N: Net> AckReceiver<N> {
         let mut work = 0;
         while let Some(new) = self.rings.from_conductor.pop() {
             work += 1;
-            match new {
-                // If the new stream can't be registered, `replace` sets `is_lost`, and `do_work` reports the loss.
-                Some(new) => drop(self.stream.replace(new)),
-                // The conductor closes the stream, because the peer or its CA was removed.
-                None => self.stream.lose(),
+            // With `None`, the conductor closes the streams, because the peer or its CA was removed.
+            let Some(new) = new else {
+                self.close(Direction::Forward);
+                self.close(Direction::Return);
+                continue;
+            };
+            let direction = new.direction;
+            let is_open = self.streams[direction as usize].replace(new, &mut self.net);
+            if direction == Direction::Forward {
+                self.stream_count += 1;
+                self.is_lost = !is_open;
             }
         }
         work
     }
 
-    fn receive(&mut self) -> usize {
+    fn close(&mut self, direction: Direction) {
+        self.streams[direction as usize].close(&mut self.net);
+        self.is_lost |= direction == Direction::Forward;
+    }
+
+    fn receive(&mut self, direction: Direction) -> usize {
         // The held message goes first, to keep the order within a stream.
         if let Some(message) = self.held.take()
             && let Err(back) = self.rings.to_batcher.push(message)
@@ -88,14 +110,17 @@ impl<N: Net> AckReceiver<N> {
             return 0;
         }
 
-        let Some(connection) = &mut self.stream.connection else { return 0 };
+        let Some(connection) = &mut self.streams[direction as usize].connection else { return 0 };
+        if !connection.needs_read() && connection.inbox.is_empty() {
+            return 0;
+        }
         let (bytes, has_ended) = match connection.read(READ_BUDGET) {
             Ok(result) => (result.bytes, result.closed),
             Err(_) => (0, true),
         };
         self.counters.bytes_received.add(bytes as u64);
 
-        let (frames, must_close) = match self.forward_frames() {
+        let (frames, must_close) = match self.forward_frames(direction) {
             // Reports the end only after all received frames were forwarded, which may take several turns.
             Ok(frames) => (frames, has_ended && self.held.is_none() && frames < FRAMES_LIMIT),
             Err(reason) => {
@@ -108,15 +133,16 @@ impl<N: Net> AckReceiver<N> {
             }
         };
         if must_close {
-            self.stream.lose();
+            self.close(direction);
             return 1;
         }
         usize::from(bytes > 0) + frames
     }
 
     /// Forwards complete frames until none is left, the limit is reached or the ring is full.
-    fn forward_frames(&mut self) -> Result<usize, String> {
-        let Some(connection) = &mut self.stream.connection else { return Ok(0) };
+    fn forward_frames(&mut self, direction: Direction) -> Result<usize, String> {
+        let stream = &mut self.streams[direction as usize];
+        let Some(connection) = &mut stream.connection else { return Ok(0) };
         let mut frames = 0;
         while frames < FRAMES_LIMIT && self.held.is_none() {
             let next = connection.next_frame(self.group).map_err(|error| error.to_string())?;
@@ -126,7 +152,7 @@ impl<N: Net> AckReceiver<N> {
                     PeerMessageBody::Raft { message, prev_chain, entries }
                 }
                 PeerFrame::Repair { message, entries, .. } => PeerMessageBody::Repair { message, entries },
-                PeerFrame::Report { report, .. } => PeerMessageBody::Report(report, self.stream.start),
+                PeerFrame::Report { report, .. } => PeerMessageBody::Report(report, stream.start),
                 PeerFrame::Checkpoint { chunk, bytes, .. } => {
                     PeerMessageBody::Checkpoint { chunk, bytes: bytes.to_vec() }
                 }
@@ -139,7 +165,7 @@ impl<N: Net> AckReceiver<N> {
                 }
             };
             self.counters.frames_received.increment();
-            let message = PeerMessage { incarnation: self.stream.incarnation, body };
+            let message = PeerMessage { incarnation: stream.incarnation, body };
             if let Err(back) = self.rings.to_batcher.push(message) {
                 self.held = Some(back);
             }

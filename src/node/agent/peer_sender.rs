@@ -1,4 +1,5 @@
-//! The peer sender: writes this node's messages to one peer, on the stream that this node dialled.
+//! The peer sender: writes this node's messages to one peer. It begins on the stream that this node dialled, and moves to the *return
+//! path* of the peer's stream if the conductor offers that. The link to the peer is lost when either of them ends.
 //!
 //! It takes no commands while more than [`OUTBOX_LIMIT`] bytes wait for its socket. The ring then fills and the
 //! batcher's window for this peer closes. So an unreachable peer delays nobody else (rule 4, PITFALLS 49).
@@ -6,7 +7,7 @@
 //! If the peer takes no bytes for [`WRITE_TIMEOUT`], the stream breaks and the conductor dials again. Otherwise the
 //! system's growing retransmission intervals would decide when a returning peer is reached.
 //!
-//! The sender changes only its own stream. Without a stream it drops commands. It notifies the batcher of each new stream, so that Raft
+//! The sender changes only its own streams. Without a stream it drops commands. It notifies the batcher of each new stream, so that Raft
 //! can send again.
 
 use std::time::Duration;
@@ -14,12 +15,13 @@ use std::time::Duration;
 use tercet_core::base::ids::GroupId;
 use tercet_core::base::net::{Net, NetStream, Readiness};
 use tercet_core::metrics::Counters;
+use tercet_core::net::OutQueue;
 
 use super::Agent;
 use super::connections::connection::{Connection, InboxSize, PeerStream};
 use super::counters::PeerSenderCounters;
 use super::rings::SenderRings;
-use super::rings::commands::{LinkClosed, LinkState, SenderCommand};
+use super::rings::commands::{Direction, LinkClosed, LinkState, NewPeer, SenderCommand};
 use crate::protocol::peer::{
     AppendHeader, encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
@@ -30,11 +32,16 @@ const COMMANDS_LIMIT: usize = 256;
 /// How long the peer may take no bytes. A live peer that stops reading for this long (slow disk, full buffers) is
 /// dialled again too, which costs one probe.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The peer sends nothing on this stream.
+/// The sender never reads.
 const INBOX_SIZE: InboxSize = InboxSize { usual_bytes: 1024, limit_bytes: 4096 };
 
 pub struct PeerSender<N: Net> {
-    stream: PeerStream<N>,
+    net: N,
+    dialled: PeerStream<N::Stream>,
+    /// It is open only while `dialled` is.
+    return_path: PeerStream<N::Stream>,
+    /// The link is lost, and the conductor does not know it yet.
+    is_lost: bool,
     group: GroupId,
     rings: SenderRings<N::Stream>,
     /// The newest stream, or its loss, if the batcher does not know that yet. An older loss need not be reported: the batcher
@@ -49,16 +56,19 @@ impl<N: Net> Agent for PeerSender<N> {
     }
 
     fn do_work(&mut self, _now_ns: u64, readiness: &[Readiness]) -> usize {
-        let mut work = self.take_streams();
-        self.stream.note(readiness);
-        work += self.watch_for_close();
+        // These events are of the present streams, so they come before new streams.
+        let has_ended = self.dialled.note(readiness) | self.return_path.note(readiness);
+        if has_ended {
+            self.lose_link();
+        }
+        let mut work = usize::from(has_ended) + self.take_streams();
         work += self.take_commands();
         work += self.write();
         work + self.report()
     }
 
     fn is_stalled(&self) -> bool {
-        self.unreported.is_some() || self.stream.is_lost
+        self.unreported.is_some() || self.is_lost
     }
 }
 
@@ -67,7 +77,10 @@ impl<N: Net> PeerSender<N> {
     pub fn new(net: N, group: GroupId, rings: SenderRings<N::Stream>, counters: &Counters) -> Self {
         Self {
             counters: PeerSenderCounters::new(counters, rings.peer.0),
-            stream: PeerStream::new(net, INBOX_SIZE),
+            net,
+            dialled: PeerStream::new(Direction::Forward, INBOX_SIZE),
+            return_path: PeerStream::new(Direction::Return, INBOX_SIZE),
+            is_lost: false,
             group,
             rings,
             unreported: None,
@@ -78,54 +91,60 @@ impl<N: Net> PeerSender<N> {
         let mut work = 0;
         while let Some(new) = self.rings.from_conductor.pop() {
             work += 1;
-            // With `None`, the conductor closes the stream.
-            let Some(mut new) = new else {
-                self.lose_stream();
-                continue;
-            };
-            new.stream.set_send_timeout(WRITE_TIMEOUT);
-            let identity = new.identity;
-            let connected = self.stream.replace(new).then_some(identity);
-            self.unreported = Some(LinkState { connected });
+            match new {
+                Some(new) => self.take_stream(new),
+                // The conductor closes the link, because the peer's CA was removed.
+                None => self.lose_link(),
+            }
         }
         work
     }
 
-    fn lose_stream(&mut self) {
-        self.stream.lose();
+    fn take_stream(&mut self, mut new: NewPeer<N::Stream>) {
+        self.return_path.close(&mut self.net);
+        let stream = match (new.direction, &mut self.dialled.connection) {
+            (Direction::Forward, _) => &mut self.dialled,
+            (Direction::Return, Some(dialled)) => {
+                // No write will show that this stream is broken.
+                dialled.stream.keep_alive_strictly();
+                dialled.outbox = OutQueue::new();
+                &mut self.return_path
+            }
+            // The link was lost since the conductor's offer. The peer dials again, which brings a new offer.
+            (Direction::Return, None) => return new.stream.shutdown(),
+        };
+        new.stream.set_send_timeout(WRITE_TIMEOUT);
+        self.unreported = Some(LinkState { connected: Some(new.identity) });
+        if !stream.replace(new, &mut self.net) {
+            self.lose_link();
+        }
+    }
+
+    fn lose_link(&mut self) {
+        self.return_path.close(&mut self.net);
+        self.dialled.close(&mut self.net);
+        self.is_lost = true;
         self.unreported = Some(LinkState { connected: None });
     }
 
-    /// The peer never sends anything on this stream. So bytes, like the end of the stream, mean that it is closed.
-    fn watch_for_close(&mut self) -> usize {
-        let Some(connection) = &mut self.stream.connection else { return 0 };
-        if !connection.readable {
-            return 0;
-        }
-        match connection.read(1024) {
-            Ok(result) if !result.closed && result.bytes == 0 => 0,
-            _ => {
-                self.lose_stream();
-                1
-            }
-        }
+    /// The connection that gets the messages.
+    fn connection(&mut self) -> Option<&mut Connection<N::Stream>> {
+        self.return_path.connection.as_mut().or(self.dialled.connection.as_mut())
     }
 
     fn take_commands(&mut self) -> usize {
+        let group = self.group;
         let mut work = 0;
-        while work < COMMANDS_LIMIT {
-            if let Some(connection) = &self.stream.connection
-                && connection.outbox.len_bytes() >= OUTBOX_LIMIT
-            {
-                break;
-            }
-            let Some(command) = self.rings.from_batcher.pop() else { break };
+        while work < COMMANDS_LIMIT
+            && self.connection().is_none_or(|connection| connection.outbox.len_bytes() < OUTBOX_LIMIT)
+            && let Some(command) = self.rings.from_batcher.pop()
+        {
             work += 1;
-            match &mut self.stream.connection {
-                Some(_) if matches!(command, SenderCommand::Disconnect) => self.lose_stream(),
+            match self.connection() {
+                Some(_) if matches!(command, SenderCommand::Disconnect) => self.lose_link(),
                 Some(connection) => {
+                    queue(connection, group, command);
                     self.counters.frames_sent.increment();
-                    queue(connection, self.group, command);
                 }
                 None => self.counters.frames_dropped.increment(),
             }
@@ -134,14 +153,13 @@ impl<N: Net> PeerSender<N> {
     }
 
     fn write(&mut self) -> usize {
-        let Some(connection) = &mut self.stream.connection else { return 0 };
-        match connection.write() {
+        match self.connection().map_or(Ok(0), Connection::write) {
             Ok(bytes) => {
                 self.counters.bytes_sent.add(bytes as u64);
                 usize::from(bytes > 0)
             }
             Err(_) => {
-                self.lose_stream();
+                self.lose_link();
                 1
             }
         }
@@ -156,9 +174,8 @@ impl<N: Net> PeerSender<N> {
                 Err(state) => self.unreported = Some(state),
             }
         }
-        if self.stream.is_lost && self.rings.to_conductor.push(LinkClosed::Outbound(self.rings.peer)).is_ok()
-        {
-            self.stream.is_lost = false;
+        if self.is_lost && self.rings.to_conductor.push(LinkClosed::Outbound(self.rings.peer)).is_ok() {
+            self.is_lost = false;
             work += 1;
         }
         work

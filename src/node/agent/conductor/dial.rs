@@ -134,6 +134,14 @@ impl Dial {
         self.outbound.as_ref().map(|stream| stream.process)
     }
 
+    /// Whether both streams are open, to one process at one IP address. A clone of a running machine differs only in that address.
+    pub(super) fn has_one_source(&self) -> bool {
+        let both = self.inbound.as_ref().zip(self.outbound.as_ref());
+        both.is_some_and(|(inbound, outbound)| {
+            inbound.process == outbound.process && inbound.ip == outbound.ip
+        })
+    }
+
     /// Returns both IP addresses if this process has opened its last inbound stream from another address.
     pub(super) fn check_source(&self, process: Process, ip: IpAddr) -> Option<SecondSource> {
         let first = self.last_source.filter(|last| last.process == process && last.ip != ip)?;

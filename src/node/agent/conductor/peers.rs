@@ -96,7 +96,7 @@ impl<N: Net> Conductor<N> {
             // Closing the stream of a removed node makes that node dial again. The refusal then says that it is no member.
             let rings = self.rings.peers.iter_mut().find(|rings| rings.peer == dial.peer);
             if let Some(rings) = rings.filter(|_| was_member && !dial.is_member) {
-                // `None` closes the inbound stream.
+                // `None` closes the streams on which the peer can send.
                 let _ = rings.to_receiver.push(None);
             }
         }

@@ -14,7 +14,7 @@ use tercet_core::entry::Entry;
 use tercet_core::net::{InBuffer, OutQueue, ReadUntil};
 use tercet_core::protocol::frame::{Checksum, Frame, FrameError, FrameHeader, split_frame_with};
 
-use crate::agent::rings::commands::NewPeer;
+use crate::agent::rings::commands::{Direction, NewPeer};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadResult {
@@ -142,46 +142,36 @@ impl<S: NetStream> Connection<S> {
     }
 }
 
-/// The one stream of a peer's agent. A new stream from the conductor replaces the old one.
-pub(in super::super) struct PeerStream<N: Net> {
-    net: N,
+/// A stream of a peer's agent. A new stream from the conductor replaces the old one.
+pub(in super::super) struct PeerStream<S> {
+    token: Token,
     inbox_size: InboxSize,
-    pub connection: Option<Connection<N::Stream>>,
-    /// The stream closed and the conductor does not know it yet.
-    pub is_lost: bool,
-    /// The number of streams so far.
-    pub count: u64,
+    pub connection: Option<Connection<S>>,
     /// The peer's incarnation, from the handshake of the last stream. Zero before the first.
     pub incarnation: Incarnation,
     /// The peer's start, from the same handshake.
     pub start: StartId,
 }
 
-impl<N: Net> PeerStream<N> {
-    const TOKEN: Token = Token(0);
-
-    pub const fn new(net: N, inbox_size: InboxSize) -> Self {
+impl<S: NetStream> PeerStream<S> {
+    pub const fn new(direction: Direction, inbox_size: InboxSize) -> Self {
         let start = StartId { count: 0, nonce: 0 };
         Self {
-            net,
+            token: Token(direction as u32),
             inbox_size,
             connection: None,
-            is_lost: false,
-            count: 0,
             incarnation: Incarnation(0),
             start,
         }
     }
 
     /// Replaces the old stream. False if the new one could not be registered; it is then closed.
-    pub fn replace(&mut self, new: NewPeer<N::Stream>) -> bool {
-        self.close();
-        self.count += 1;
+    pub fn replace(&mut self, new: NewPeer<S>, net: &mut impl Net<Stream = S>) -> bool {
+        self.close(net);
         self.incarnation = new.identity.incarnation;
         self.start = new.identity.start;
         let mut stream = new.stream;
-        self.is_lost = self.net.register(&mut stream, Self::TOKEN).is_err();
-        if self.is_lost {
+        if net.register(&mut stream, self.token).is_err() {
             stream.shutdown();
             return false;
         }
@@ -189,24 +179,21 @@ impl<N: Net> PeerStream<N> {
         true
     }
 
-    pub fn note(&mut self, readiness: &[Readiness]) {
-        if let Some(connection) = &mut self.connection {
-            for event in readiness {
-                connection.note(event);
-            }
+    /// Stores this stream's events. Returns whether one of them reports its end.
+    pub fn note(&mut self, readiness: &[Readiness]) -> bool {
+        let Some(connection) = &mut self.connection else { return false };
+        let mut has_ended = false;
+        for event in readiness.iter().filter(|event| event.token == self.token) {
+            connection.note(event);
+            has_ended |= event.closed;
         }
+        has_ended
     }
 
-    fn close(&mut self) {
+    pub fn close(&mut self, net: &mut impl Net<Stream = S>) {
         if let Some(mut old) = self.connection.take() {
-            let _ = self.net.deregister(&mut old.stream);
+            let _ = net.deregister(&mut old.stream);
             old.stream.shutdown();
         }
-    }
-
-    /// Closes the stream, and notes that the conductor must be notified.
-    pub fn lose(&mut self) {
-        self.close();
-        self.is_lost = true;
     }
 }

@@ -73,6 +73,16 @@ pub struct NewPeer<S> {
     /// Bytes that came after the handshake.
     pub leftover: Vec<u8>,
     pub identity: PeerIdentity,
+    pub direction: Direction,
+}
+
+/// Which direction of a connection an agent uses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Direction {
+    /// From the node that has dialled.
+    Forward,
+    /// To the node that has dialled (`conductor/return_path.rs`).
+    Return,
 }
 
 /// A peer's identity, from the handshake of a stream.

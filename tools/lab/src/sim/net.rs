@@ -84,6 +84,8 @@ pub struct NetCounts {
 struct Half {
     host: Host,
     owner: Option<(Owner, Token)>,
+    /// After a split: the agent that writes.
+    writer: Option<(Owner, Token)>,
     /// Arrived but not read yet.
     inbox: VecDeque<u8>,
     /// On peer streams: written bytes that are not a complete frame yet.
@@ -307,6 +309,7 @@ impl World {
             if half.host == host {
                 half.closed = true;
                 half.owner = None;
+                half.writer = None;
             } else {
                 others.push(side);
             }
@@ -360,9 +363,15 @@ impl World {
 
     fn signal(&mut self, id: u64, side: usize, readable: bool, writable: bool) {
         let Some(pair) = self.pairs.get(&id) else { return };
-        if let Some((owner, token)) = pair.halves[side].owner {
-            let closed = pair.broken || pair.halves[side].ended;
+        let half = &pair.halves[side];
+        let is_over = pair.broken || half.closed;
+        if let Some((owner, token)) = half.owner {
+            let closed = is_over || half.ended;
             self.ready.entry(owner).or_default().push(Readiness { token, readable, writable, closed });
+        }
+        if let Some((owner, token)) = half.writer.filter(|_| writable) {
+            let event = Readiness { token, readable: false, writable, closed: is_over };
+            self.ready.entry(owner).or_default().push(event);
         }
     }
 
@@ -454,6 +463,7 @@ impl World {
         let half = |host| Half {
             host,
             owner: None,
+            writer: None,
             inbox: VecDeque::new(),
             partial: Vec::new(),
             ended: false,
@@ -491,7 +501,7 @@ impl World {
     fn write(&mut self, id: u64, side: usize, bytes: &[u8]) -> io::Result<usize> {
         let Some(pair) = self.pairs.get_mut(&id) else { return Err(ErrorKind::BrokenPipe.into()) };
         let drops_writes = pair.halves[side].drops_writes;
-        if pair.broken || (pair.halves[1 - side].closed && !drops_writes) {
+        if pair.broken || pair.halves[side].closed || (pair.halves[1 - side].closed && !drops_writes) {
             return Err(ErrorKind::BrokenPipe.into());
         }
         let room = SOCKET_BYTES.saturating_sub(pair.halves[1 - side].pending_bytes);
@@ -586,7 +596,7 @@ impl World {
         if pair.broken {
             return Err(ErrorKind::ConnectionReset.into());
         }
-        if half.ended { Ok(0) } else { Err(ErrorKind::WouldBlock.into()) }
+        if half.ended || half.closed { Ok(0) } else { Err(ErrorKind::WouldBlock.into()) }
     }
 
     fn close(&mut self, id: u64, side: usize) {
@@ -594,11 +604,16 @@ impl World {
         if std::mem::replace(&mut pair.halves[side].closed, true) {
             return;
         }
-        pair.halves[side].owner = None;
         let both = pair.halves.iter().all(|half| half.closed);
         let over = pair.broken || pair.halves[side].drops_writes;
         let from = pair.halves[side].host;
         let to = pair.halves[1 - side].host;
+        // The other handle of a split stream learns of the end.
+        self.signal(id, side, true, true);
+        if let Some(pair) = self.pairs.get_mut(&id) {
+            pair.halves[side].owner = None;
+            pair.halves[side].writer = None;
+        }
         if both {
             self.pairs.remove(&id);
             self.in_flight.retain(|_, (pair, _, _)| *pair != id);
@@ -612,14 +627,26 @@ impl World {
     }
 }
 
-/// One end of a stream; dropping it closes it.
+/// A handle of one end of a stream. Dropping the last handle closes that end.
 pub struct SimStream {
     world: SharedWorld,
     id: u64,
     side: usize,
+    only_writes: bool,
+    /// Counts the handles.
+    handles: Rc<()>,
 }
 
 impl SimStream {
+    fn new(world: &SharedWorld, id: u64, side: usize) -> Self {
+        Self { world: Rc::clone(world), id, side, only_writes: false, handles: Rc::default() }
+    }
+
+    const fn owner_in<'a>(&self, pair: &'a mut Pair) -> &'a mut Option<(Owner, Token)> {
+        let half = &mut pair.halves[self.side];
+        if self.only_writes { &mut half.writer } else { &mut half.owner }
+    }
+
     /// A node has accepted a publisher or subscriber that connected after `restores` restores. False if its id for the cluster
     /// is another one than clients have received, or that of a cluster before a restore.
     #[must_use]
@@ -659,8 +686,17 @@ impl NetStream for SimStream {
         format!("sim-{}", self.id)
     }
 
+    fn split_writer(&mut self) -> io::Result<Self> {
+        let mut writer = Self::new(&self.world, self.id, self.side);
+        writer.only_writes = true;
+        writer.handles = Rc::clone(&self.handles);
+        Ok(writer)
+    }
+
     fn shutdown(&mut self) {
-        self.world.borrow_mut().close(self.id, self.side);
+        let mut world = self.world.borrow_mut();
+        world.pairs.get_mut(&self.id).into_iter().for_each(|pair| *self.owner_in(pair) = None);
+        world.close(self.id, self.side);
     }
 }
 
@@ -668,7 +704,10 @@ impl Drop for SimStream {
     fn drop(&mut self) {
         // The world is borrowed while it kills this host, and it closes the host's streams itself.
         if let Ok(mut world) = self.world.try_borrow_mut() {
-            world.close(self.id, self.side);
+            world.pairs.get_mut(&self.id).into_iter().for_each(|pair| *self.owner_in(pair) = None);
+            if Rc::strong_count(&self.handles) == 1 {
+                world.close(self.id, self.side);
+            }
         }
     }
 }
@@ -715,7 +754,7 @@ impl Net for SimNet {
 
     fn connect(&mut self, address: SocketAddr, _: Option<&str>) -> io::Result<SimStream> {
         let id = self.world.borrow_mut().connect(self.owner.0, address);
-        Ok(SimStream { world: Rc::clone(&self.world), id, side: 0 })
+        Ok(SimStream::new(&self.world, id, 0))
     }
 
     fn accept(&mut self, listener: &mut SimListener) -> io::Result<(SimStream, SocketAddr)> {
@@ -724,16 +763,16 @@ impl Net for SimNet {
             world.listeners.get_mut(&listener.address).and_then(|listening| listening.backlog.pop_front());
         let id = waiting.ok_or_else(|| io::Error::from(ErrorKind::WouldBlock))?;
         drop(world);
-        Ok((SimStream { world: Rc::clone(&self.world), id, side: 1 }, listener.address))
+        Ok((SimStream::new(&self.world, id, 1), listener.address))
     }
 
     fn register(&mut self, stream: &mut SimStream, token: Token) -> io::Result<()> {
         let mut world = self.world.borrow_mut();
         let Some(pair) = world.pairs.get_mut(&stream.id) else { return Err(ErrorKind::NotConnected.into()) };
         let connected = pair.connected || stream.side == 1;
-        let half = &mut pair.halves[stream.side];
-        half.owner = Some((self.owner, token));
-        let readable = !half.inbox.is_empty() || half.ended || pair.broken;
+        *stream.owner_in(pair) = Some((self.owner, token));
+        let half = &pair.halves[stream.side];
+        let readable = !half.inbox.is_empty() || half.ended || half.closed || pair.broken;
         let writable = connected || pair.broken;
         if readable || writable {
             world.signal(stream.id, stream.side, readable, writable);
@@ -744,7 +783,7 @@ impl Net for SimNet {
     fn deregister(&mut self, stream: &mut SimStream) -> io::Result<()> {
         let mut world = self.world.borrow_mut();
         if let Some(pair) = world.pairs.get_mut(&stream.id) {
-            pair.halves[stream.side].owner = None;
+            *stream.owner_in(pair) = None;
         }
         Ok(())
     }

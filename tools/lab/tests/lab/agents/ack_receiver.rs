@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use mio::{Events, Poll};
 use tercet::agent::Agent;
 use tercet::agent::ack_receiver::AckReceiver;
-use tercet::agent::rings::commands::{LinkClosed, NewPeer, PeerIdentity};
+use tercet::agent::rings::commands::{Direction, LinkClosed, NewPeer, PeerIdentity};
 use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::rings::{NodeRings, make_rings};
 use tercet::base::ids::{GroupId, Incarnation, LogIndex, Term};
@@ -40,7 +40,12 @@ fn last_messages_arrive_before_the_end() {
         assert!(
             rings.conductor.peers[0]
                 .to_receiver
-                .push(Some(NewPeer { stream, leftover: Vec::new(), identity: PEER }))
+                .push(Some(NewPeer {
+                    stream,
+                    leftover: Vec::new(),
+                    identity: PEER,
+                    direction: Direction::Forward
+                }))
                 .is_ok()
         );
 

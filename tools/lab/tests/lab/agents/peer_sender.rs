@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use mio::{Events, Poll};
 use tercet::agent::Agent;
 use tercet::agent::peer_sender::PeerSender;
-use tercet::agent::rings::commands::{LinkClosed, LinkState, NewPeer, PeerIdentity, SenderCommand};
+use tercet::agent::rings::commands::{
+    Direction, LinkClosed, LinkState, NewPeer, PeerIdentity, SenderCommand,
+};
 use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::rings::{NodeRings, make_rings};
 use tercet::base::ids::{GroupId, Incarnation, LogIndex, Term};
@@ -36,7 +38,12 @@ fn pitfall_49_stuck_peer_is_disconnected() {
     assert!(
         rings.conductor.peers[0]
             .to_sender
-            .push(Some(NewPeer { stream, leftover: Vec::new(), identity: PEER }))
+            .push(Some(NewPeer {
+                stream,
+                leftover: Vec::new(),
+                identity: PEER,
+                direction: Direction::Forward
+            }))
             .is_ok()
     );
 
@@ -79,7 +86,7 @@ fn data_for_a_stuck_peer_is_limited() {
     let mut rings: NodeRings<PipeStream, SimFile> = make_rings(&[n(2)], |_| WakeHandle::none(), &counters);
     let mut sender = PeerSender::new(PipeNet, GroupId(0), rings.senders.remove(0), &counters);
     let (stream, end) = pipe(0);
-    let new = NewPeer { stream, leftover: Vec::new(), identity: PEER };
+    let new = NewPeer { stream, leftover: Vec::new(), identity: PEER, direction: Direction::Forward };
     assert!(rings.conductor.peers[0].to_sender.push(Some(new)).is_ok());
     sender.do_work(0, &[]);
 
