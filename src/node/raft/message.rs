@@ -81,6 +81,8 @@ pub enum Message {
     },
     /// Asks the receiver to campaign at once: a leadership transfer (Raft thesis, section 3.10).
     TimeoutNow { term: Term },
+    /// The leader's log up to `index` is committed as soon as the receiver has stored it (`promise.rs`).
+    Promise { term: Term, index: LogIndex },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -103,7 +105,7 @@ pub enum AppendOutcome {
 
 /// Number of slots in the outbox. A slot is a kind of message. Only the newest message of each slot is kept for a peer. Positive and
 /// negative replies have separate slots, so that a refusal never replaces a grant or an acknowledgement.
-pub(super) const MESSAGE_SLOTS: u8 = 14;
+pub(super) const MESSAGE_SLOTS: u8 = 15;
 
 fn is_in_range(index: LogIndex) -> bool {
     index.get() <= COUNTER_MAX
@@ -160,6 +162,7 @@ impl Message {
             Self::TailQuery { tail, .. } => is_valid_id(*tail) && term > tail.term,
             Self::TailReply { tail, last, .. } => is_valid_id(*tail) && is_valid_id(*last) && last <= tail,
             Self::TimeoutNow { .. } => true,
+            Self::Promise { index, .. } => is_in_range(*index),
         }
     }
 
@@ -175,6 +178,7 @@ impl Message {
             | Self::HeartbeatReply { term, .. }
             | Self::TailQuery { term, .. }
             | Self::TailReply { term, .. }
+            | Self::Promise { term, .. }
             | Self::TimeoutNow { term } => term,
         }
     }
@@ -194,6 +198,7 @@ impl Message {
             Self::TailQuery { .. } => 11,
             Self::TailReply { .. } => 12,
             Self::TimeoutNow { .. } => 13,
+            Self::Promise { .. } => 14,
         }
     }
 }

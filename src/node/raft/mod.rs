@@ -57,6 +57,7 @@ mod node;
 mod outbox;
 mod pre_vote;
 mod progress;
+mod promise;
 mod quorum;
 mod read_index;
 mod ready;

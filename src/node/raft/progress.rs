@@ -61,6 +61,8 @@ pub struct Progress {
     stable: LogIndex,
     /// The highest commit index that was sent, limited to the entries that the peer has or was sent.
     commit_sent: LogIndex,
+    /// The last promise that was sent since the peer was probed. The peer needs no notice of a commit up to there.
+    pub(super) promised: LogIndex,
     /// The oldest append is first. The leader limits the entries and bytes in this *window*.
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: u64,
@@ -86,6 +88,7 @@ impl Progress {
             matched: LogIndex::ZERO,
             stable: LogIndex::ZERO,
             commit_sent: LogIndex::ZERO,
+            promised: LogIndex::ZERO,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             probe_round: None,
@@ -222,6 +225,7 @@ impl Progress {
         self.next = prev.next();
         self.matched = self.matched.min(prev).max(self.stable);
         self.commit_sent = LogIndex::ZERO;
+        self.promised = LogIndex::ZERO;
         self.in_flight.clear();
         self.in_flight_bytes = 0;
         self.probe_round = None;

@@ -36,6 +36,7 @@ wire_variants!(Message {
     kind::TAIL_QUERY => TailQuery { term, tail },
     kind::TAIL_REPLY => TailReply { term, tail, last },
     kind::TIMEOUT_NOW => TimeoutNow { term },
+    kind::PROMISE => Promise { term, index },
 });
 
 wire_choice!(AppendOutcome {

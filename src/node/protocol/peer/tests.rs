@@ -68,6 +68,7 @@ fn message() -> impl Strategy<Value = Message> {
             Message::TailReply { term, tail: one.max(other), last: one.min(other) }
         }),
         term().prop_map(|term| Message::TimeoutNow { term }),
+        (term(), index()).prop_map(|(term, index)| Message::Promise { term, index }),
     ]
 }
 

@@ -100,6 +100,7 @@ pub fn message(message: &Message, slots: &[Slot]) -> String {
         Message::TailReply { term, tail, last } => {
             format!("TailReply in term {term}: I have {} and tail {}", entry(*last), entry(*tail))
         }
+        Message::Promise { term, index } => format!("Promise in term {term}: up to {index}"),
         Message::TimeoutNow { term } => format!("TimeoutNow in term {term}: campaign at once"),
     }
 }

@@ -273,6 +273,7 @@ fn peer_samples() -> Vec<PeerFrame<'static>> {
         Message::TailQuery { term, tail },
         Message::TailReply { term, tail: id(2, 35), last: id(2, 35) },
         Message::TimeoutNow { term },
+        Message::Promise { term, index: LogIndex(1042) },
     ];
     all.extend(messages.into_iter().map(|message| PeerFrame::Raft {
         group: GROUP,
