@@ -54,6 +54,12 @@ pub trait Agent {
         false
     }
 
+    /// Whether this agent can wait for input after a turn with work. Otherwise it gets further turns, until one has no work. A resting agent
+    /// still gets a turn within a millisecond, and before its thread sleeps.
+    fn can_rest(&self) -> bool {
+        false
+    }
+
     /// Whether this agent's last turn has left urgent work for its thread, which the later agents of the pass should not delay.
     fn has_urgent_output(&self) -> bool {
         false
