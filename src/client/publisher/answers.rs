@@ -24,6 +24,7 @@ use crate::requests::queue::Answer;
 impl Core {
     pub(super) fn on_opened(
         &mut self,
+        links: &mut Links,
         link: LinkRef,
         opened: &ProducerOpened,
     ) -> Result<Answer<'static>, Error> {
@@ -46,6 +47,9 @@ impl Core {
         } else if next_sequence > Sequence(1) {
             // Another publisher has used the name since the cluster forgot it.
             return Err(Error::Fenced { epoch: opened.epoch.0, waiting: self.outbox.len() });
+        }
+        for link in Vec::from_iter(links.ready()) {
+            self.ask_for_answers(links, link);
         }
         Ok(self.note_progress())
     }
@@ -96,6 +100,7 @@ impl Core {
     ) -> Answer<'static> {
         let Some(Identity { producer_id, .. }) = self.identity else { return Answer::Nothing };
         for run in ack.runs.iter().filter(|run| run.producer_id == producer_id) {
+            self.lead.note_leader(&run, self.outbox.first());
             if self.outbox.acknowledge(&run, self.first_new_sequence).is_err() {
                 links.disconnect(link, "it acknowledged an event that was not sent");
                 break;
@@ -118,8 +123,18 @@ impl Core {
             return Ok(Answer::Unexpected);
         }
         calls.set_share(replies.window_bytes as usize);
-        for (sequence, reply) in (run.first_sequence.0..).map(Sequence).zip(replies.iter()) {
-            if sequence >= self.outbox.first() {
+        self.lead.note_leader(&run, self.outbox.first());
+        self.take_replies(links, replies)
+    }
+
+    /// The outbox has recorded the run of these replies.
+    pub(super) fn take_replies(
+        &mut self,
+        links: &Links,
+        replies: &Replies<'_>,
+    ) -> Result<Answer<'static>, Error> {
+        for (sequence, reply) in (replies.run.first_sequence.0..).map(Sequence).zip(replies.iter()) {
+            if let Some(calls) = self.calls.as_mut().filter(|_| sequence >= self.outbox.first()) {
                 calls.add(sequence, reply.kind, reply.body);
             }
         }

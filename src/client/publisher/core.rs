@@ -21,6 +21,7 @@ use tercet_core::protocol::client::{
 
 use super::calls::{Calls, push_call_or_copy};
 use super::event::{AckRange, Event, Refusal};
+use super::followers::Lead;
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
 use super::repetition::Repetition;
@@ -68,6 +69,7 @@ pub(super) struct Core {
     /// Lower sequences were written before the current events, so their acknowledgements are duplicates.
     pub(super) first_new_sequence: Sequence,
     pub(super) outbox: Outbox,
+    pub(super) lead: Lead,
     /// The frames of the current write.
     frames: Vec<Frame>,
     /// The count of unacknowledged events, for the warning at the end of the process.
@@ -121,6 +123,7 @@ impl Core {
             may_reopen: true,
             first_new_sequence: Sequence::ZERO,
             outbox: Outbox::new(Sequence(1)),
+            lead: Lead::default(),
             frames: Vec::new(),
             pending: Pending::new(name),
             open_request: None,
@@ -248,7 +251,7 @@ impl Core {
             self.refusal = Some(error);
             return;
         }
-        let credit = links.credit_of(link);
+        let credit = self.lead.reduce(links.credit_of(link));
         links.flush(link);
         while links.is_live(link) && links.unsent_bytes(link) == 0 {
             self.frames.clear();
@@ -387,6 +390,7 @@ impl Requests for Core {
         self.was_interrupted = self.may_have_written();
         self.open_request = None;
         self.outbox.rewind();
+        self.lead = Lead::default();
         if let Some(calls) = &mut self.calls {
             calls.early_refusal = None;
         }
@@ -404,6 +408,19 @@ impl Requests for Core {
             links.send(link, &ClientMessage::UseProducer { name: &self.name });
             links.flush(link);
         }
+        self.ask_for_answers(links, link);
+    }
+
+    fn on_followers_answer(
+        &mut self,
+        links: &mut Links,
+        message: &ServerMessage<'_>,
+    ) -> Result<Answer<'static>, Error> {
+        self.take_followers_answer(links, message)
+    }
+
+    fn expects_follower(&self) -> bool {
+        self.lead.is_expected()
     }
 
     fn on_answer<'a>(
@@ -413,7 +430,7 @@ impl Requests for Core {
         message: &ServerMessage<'a>,
     ) -> Result<Answer<'a>, Error> {
         match message {
-            ServerMessage::ProducerOpened(opened) => self.on_opened(link, opened),
+            ServerMessage::ProducerOpened(opened) => self.on_opened(links, link, opened),
             ServerMessage::RequestError { request_id, .. }
                 if self.open_request != Some(SentRequest { link, request_id: *request_id }) =>
             {

@@ -15,6 +15,7 @@ mod calls;
 mod core;
 mod engine;
 pub(super) mod event;
+mod followers;
 mod outbox;
 mod pending;
 mod refusals;

@@ -415,7 +415,7 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         }
         ClientMessage::Work(work) if !work.can_wait => assign(state, stream, work.request_id),
         // `serve` delays the reply to this `work` request, and the other message has no reply.
-        ClientMessage::Work(_) | ClientMessage::UseProducer { .. } => {}
+        ClientMessage::Work(_) | ClientMessage::UseProducer { .. } | ClientMessage::AwaitAnswers { .. } => {}
         ClientMessage::AskArchive { request_id, question } => {
             let answer = Box::new(retention::answer(Offset(state.first_offset), question));
             send(stream, &ServerMessage::ArchiveReply { request_id: *request_id, answer });

@@ -45,6 +45,8 @@ macro_rules! counter_table {
                 events_sealed = "batcher_events_sealed",
                 // Those that were sealed while an entry was in flight, because only the network delayed the commits.
                 batches_sealed_early = "batcher_batches_sealed_early",
+                // Acknowledgements and replies that this node has sent before its leader could.
+                events_answered_as_follower = "batcher_events_answered_as_follower",
                 entries_applied = "batcher_entries_applied",
                 events_committed: u64 = "batcher_events_committed",
                 bytes_committed: u64 = "batcher_bytes_committed",

@@ -39,10 +39,14 @@ impl Protocol {
 
     /// Why a client must not send this message to a node of this protocol, which would close the connection.
     pub fn explain_unknown_request(self, message: &ClientMessage<'_>) -> Option<String> {
-        let is_new =
-            matches!(message, ClientMessage::AskArchive { question: ArchiveQuestion::Origin { .. }, .. });
-        (is_new && self == Self::Previous)
-            .then(|| "the node has release 0.6, which records no restores".to_owned())
+        let lack = match message {
+            ClientMessage::AskArchive { question: ArchiveQuestion::Origin { .. }, .. } => {
+                "records no restores"
+            }
+            ClientMessage::AwaitAnswers { .. } => "answers only as leader",
+            _ => return None,
+        };
+        (self == Self::Previous).then(|| format!("the node has release 0.6, which {lack}"))
     }
 
     /// Appends a node's message as one frame of this protocol.

@@ -19,6 +19,14 @@ impl Raft {
         self.leading.is_some() && membership.quorum() == 2 && self.is_voter() && membership.is_voter(peer)
     }
 
+    /// Whether this node follows, and forms a quorum with its leader.
+    pub fn is_quorum_with_leader(&self) -> bool {
+        self.leading.is_none()
+            && self.leader.is_some()
+            && self.memberships.newest().quorum() == 2
+            && self.is_voter()
+    }
+
     /// Returns a promise for `peer`, if there is a new one. It then counts as sent. A leader need not make any.
     pub fn take_promise(&mut self, peer: NodeId) -> Option<Message> {
         let index = self.stable;

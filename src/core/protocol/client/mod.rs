@@ -63,7 +63,7 @@ pub use work::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 use std::borrow::Cow;
 
 use crate::base::bytes::ByteWriter;
-use crate::base::ids::{ClusterId, EntryId, GroupId, LogIndex, NodeId, Offset};
+use crate::base::ids::{ClusterId, EntryId, Epoch, GroupId, LogIndex, NodeId, Offset, ProducerId};
 use crate::base::limits::{
     FILTERS_MAX, NODES_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX,
 };
@@ -300,6 +300,9 @@ wire_messages! {
         LIST_TERMS => ListTerms { request_id: u64 },
         /// Says that this anonymous producer is in use while the connection is open. It has no reply.
         USE_PRODUCER => UseProducer { name: &'a str as name(PRODUCER_NAME_BYTES_MAX) },
+        /// Asks a follower for the acknowledgements or replies of this producer, if it can send them before the leader does. It has no reply,
+        /// and replaces an earlier request on this connection.
+        AWAIT_ANSWERS => AwaitAnswers { producer_id: ProducerId, epoch: Epoch },
         /// Requests whether events wait for these consumers. Leader only. The reply is [`ServerMessage::Waiting`].
         FIND_WAITING => FindWaiting {
             request_id: u64,
@@ -546,7 +549,7 @@ impl<'a> ClientMessage<'a> {
             Self::Ping { .. } | Self::StatusQuery { .. } | Self::CommitQuery { .. } => {
                 (&[Publisher, Subscriber, Control], Permission::None)
             }
-            Self::UseProducer { .. } => (&[Publisher], Permission::None),
+            Self::UseProducer { .. } | Self::AwaitAnswers { .. } => (&[Publisher], Permission::None),
             Self::ListTerms { .. } => (&[Publisher, Subscriber], Permission::None),
             // The reader leaves out topics that the client may not read.
             Self::SubscribeCredit { .. } | Self::Unsubscribe { .. } | Self::Topics { .. } => {
@@ -656,6 +659,7 @@ impl<'a> ClientMessage<'a> {
             | Self::Subscribe(_)
             | Self::SubscribeCredit { .. }
             | Self::Unsubscribe { .. }
+            | Self::AwaitAnswers { .. }
             | Self::UseProducer { .. } => 0,
         }
     }

@@ -27,7 +27,12 @@ use crate::raft::{ProgressState, Role};
 
 /// The messages that a node still accepts while it refuses requests, because it may run on a copy of its data directory.
 const fn is_allowed_on_copy(message: &ClientMessage<'_>) -> bool {
-    matches!(message, ClientMessage::StatusQuery { .. } | ClientMessage::UseProducer { .. })
+    matches!(
+        message,
+        ClientMessage::StatusQuery { .. }
+            | ClientMessage::UseProducer { .. }
+            | ClientMessage::AwaitAnswers { .. }
+    )
 }
 
 impl Batcher {
@@ -88,6 +93,7 @@ impl Batcher {
             }
             BatcherRequest::PublisherClosed(connection) => {
                 self.cx.callers.remove(connection);
+                self.answers.remove(connection);
                 self.publishing.note_closed_publisher(connection);
             }
             BatcherRequest::Message { connection, limited, protocol, header, payload } => {
@@ -140,6 +146,9 @@ impl Batcher {
             }
             ClientMessage::Copy { request_id, what, from } => {
                 self.copy(ReplyTo { connection, request_id }, protocol, what, from)
+            }
+            ClientMessage::AwaitAnswers { producer_id, epoch } => {
+                self.answers.add(connection, producer_id, epoch, limited)
             }
             message => self.answer(connection, limited.as_deref(), message),
         }
@@ -195,6 +204,7 @@ impl Batcher {
             }
             // `take_request` handles these.
             ClientMessage::AskArchive { .. }
+            | ClientMessage::AwaitAnswers { .. }
             | ClientMessage::Copy { .. }
             | ClientMessage::Publish(_)
             | ClientMessage::PublishPart { .. }

@@ -356,6 +356,8 @@ impl BatcherRequest {
 pub enum BatcherReply {
     /// Events are committed, now or earlier.
     Ack { connection: ConnectionId, run: AckRun },
+    /// Like `Ack`, but from a follower, which has not received these events from the client. The service sends the reply to a call.
+    Answer { connection: ConnectionId, run: AckRun, is_call: bool },
     /// Where the time of a batch went. Follows its acknowledgements.
     Measured {
         /// The times of its first event, without the last stage.

@@ -1,6 +1,6 @@
-//! Decides whether the leader takes calls.
+//! Decides whether the leader takes calls, and whether a follower may reply too.
 //!
-//! Only the leader's service replies. So a call that it can't answer is refused before it enters the log, and the caller repeats it. That
+//! Callers rely on the leader's service. So a call that it can't answer is refused before it enters the log, and the caller repeats it. That
 //! may be at another leader, because a leader without a working service transfers its leadership.
 
 use tercet_core::base::service::ServiceCondition;
@@ -10,8 +10,15 @@ use tercet_core::protocol::client::PublishErrorCode::{self, NoService, ServiceNo
 
 use super::{Services, View};
 use crate::agent::batcher::context::Refusal;
+use crate::agent::batcher::peers::Peer;
 
 impl Services {
+    /// Whether this follower's replies are those of the leader. With another version, they could contradict the outputs in the log.
+    pub fn replies_like(&self, leader: &Peer) -> bool {
+        self.report.condition == ServiceCondition::Running
+            && self.local.as_ref().is_some_and(|local| leader.service_version == Some(local.version_checksum))
+    }
+
     pub fn obstacle_to_calls(&mut self, name: &str, view: &View<'_>) -> Option<Refusal<PublishErrorCode>> {
         let node = view.cx.settings.node_id;
         let stored = view.stored().filter(|stored| stored.name == name);

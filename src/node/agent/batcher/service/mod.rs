@@ -387,6 +387,10 @@ impl Services {
                     ServiceKind::Tables => Report::Tables(Box::new(report.clone())),
                 };
                 peers.report(slot, report, cx);
+                let program = self.local.as_ref().filter(|_| self.kind == ServiceKind::Program);
+                if let Some(local) = program.filter(|_| peers[slot].has_current_protocol()) {
+                    peers.report(slot, Report::ServiceVersion { checksum: local.version_checksum }, cx);
+                }
             }
         }
     }

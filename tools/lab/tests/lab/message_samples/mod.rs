@@ -358,6 +358,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::CompareStates { request_id: 5, request: COMPARISON }),
         ("", ClientMessage::ListTerms { request_id: 5 }),
         ("", ClientMessage::UseProducer { name: "publish-1" }),
+        ("", ClientMessage::AwaitAnswers { producer_id: ProducerId(7), epoch: Epoch(2) }),
         ("", ClientMessage::ReadTable { request_id: 5, is_current: true, offset: Offset::ZERO, read }),
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
