@@ -24,6 +24,7 @@ pub(crate) mod counters;
 pub mod delivery;
 pub mod dispatcher;
 pub mod log_writer;
+mod pace;
 pub mod peer_sender;
 pub mod reader;
 pub mod repair;

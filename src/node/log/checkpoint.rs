@@ -33,7 +33,7 @@ use crate::raft::TermRuns;
 /// (`stream/runs.rs`).
 pub const CHECKPOINT_BYTES_MAX: u64 = 2 << 30;
 
-/// The pause after a piece of a large image, which lets commits pass.
+/// The pause after a piece of a large image, while the log is quiet.
 pub const PIECE_PAUSE_NS: u64 = 2 * NS_PER_MS;
 
 /// The bytes of an image that are encoded or written at once. Pieces are small, but grow with the image, so that the pauses of

@@ -63,7 +63,7 @@ impl Batcher {
     }
 
     fn continue_checkpoint(&mut self) -> usize {
-        if !self.encoder.is_piece_due(self.cx.now_ns) {
+        if !self.encoder.is_piece_due(&self.cx) {
             return 0;
         }
         if let Some(request) = self.encoder.encode_piece(self.publishing.producers_mut(), self.cx.now_ns) {

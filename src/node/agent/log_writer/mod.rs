@@ -24,6 +24,7 @@ use tercet_core::metrics::{Counters, Histogram, histogram_names};
 
 use crate::agent::Agent;
 use crate::agent::counters::LogWriterCounters;
+use crate::agent::pace::{Deadline, Pace};
 use crate::agent::rings::LogWriterRings;
 use crate::agent::rings::backlog::Backlog;
 use crate::agent::rings::commands::{Installation, LogCommand, LogEvent};
@@ -109,8 +110,11 @@ pub struct LogWriter<D: Disk, C> {
     next_idle_ns: Option<u64>,
     /// In a `memory` cluster: the earliest time of the next flush.
     next_flush_ns: u64,
-    /// When the next piece of a large checkpoint may be written.
-    next_piece_ns: u64,
+    /// All entries since the start of the node.
+    written_bytes: u64,
+    checkpoint_pace: Pace,
+    /// The bytes that one step writes of the requested checkpoint.
+    piece_bytes: usize,
     /// Disk space is short, so the requested checkpoint is written without pauses.
     is_checkpoint_urgent: bool,
     /// The batcher was notified that the requested checkpoint lacks disk space.
@@ -206,7 +210,9 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             retry_at_ns: None,
             next_idle_ns: Some(0),
             next_flush_ns: 0,
-            next_piece_ns: 0,
+            written_bytes: 0,
+            checkpoint_pace: Pace::new(Deadline::CHECKPOINT),
+            piece_bytes: 0,
             is_checkpoint_urgent: false,
             has_reported_checkpoint_refusal: false,
             finished_steps: 0,
@@ -417,7 +423,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
 
     /// Counts appended bytes, also in the store, which doesn't fill the next segment with zeros while the log grows fast.
     fn count_bytes(&mut self, bytes: usize, now_ns: u64) {
-        self.counters.bytes_written.add(bytes as u64);
+        self.written_bytes += bytes as u64;
+        self.counters.bytes_written.set(self.written_bytes);
         self.store.note_growth(bytes as u64, self.are_writes_quick(), now_ns);
     }
 
@@ -442,6 +449,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
                 (Ok(()), 0)
             }
             LogCommand::Checkpoint { request, is_urgent } => {
+                self.piece_bytes = self.store.piece_bytes(request.image.len());
                 self.is_checkpoint_urgent = *is_urgent;
                 self.has_reported_checkpoint_refusal = false;
                 self.store.request_checkpoint((**request).clone());
@@ -552,13 +560,14 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             return Ok(false);
         }
         let now_ns = self.clock.now_ns();
+        if !self.store.is_writing_image() {
+            self.checkpoint_pace.rest();
+        }
         // While a command is held, no entry can be written, so writing the whole checkpoint delays no entry.
         let pieces_max = match (&self.held, self.is_checkpoint_urgent) {
             (Some(_), _) => usize::MAX,
             (None, true) => URGENT_PIECES_MAX,
-            (None, false) if self.store.is_writing_image() && now_ns < self.next_piece_ns => {
-                return Ok(false);
-            }
+            (None, false) if !self.checkpoint_pace.is_due(self.written_bytes, now_ns) => return Ok(false),
             (None, false) => 1,
         };
         // This loop writes only pieces. The step after the loop can finish the checkpoint, and then returns true.
@@ -568,7 +577,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             }
             self.store.checkpoint_step()?;
         }
-        self.next_piece_ns = now_ns + PIECE_PAUSE_NS;
+        self.checkpoint_pace.finish_step(self.piece_bytes as u64, now_ns + PIECE_PAUSE_NS);
         if self.store.checkpoint_step()? {
             self.counters.checkpoints.increment();
             // This is also reported when only the second copy of a checkpoint was written, which does no harm.

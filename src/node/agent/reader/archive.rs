@@ -16,8 +16,8 @@ use tercet_core::entry::{ArchivedTopics, NEVER, Span};
 use tercet_core::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 
 use super::old_clock_steps::OldTimes;
-use super::pace::Pace;
 use super::{Reader, SCRUB_EVERY_NS, SEARCH_NS};
+use crate::agent::pace::{Deadline, Pace};
 use crate::agent::rings::commands::{ArchiveEvent, ArchiveQuery, ArchiveTask, answer_clock_step};
 use crate::archive::{Archive, ArchiveError, FoundTime, LogSource, Step};
 use crate::log::{CatalogChange, Disk, DiskErrorKind, Purged};
@@ -52,6 +52,8 @@ pub(super) struct ArchiveWork<D: Disk> {
     /// When the next step may run. `None`: after the next tick.
     due_ns: Option<u64>,
     pace: Pace,
+    /// The pause after a step while the log is quiet.
+    pause_ns: u64,
     /// The request for a piece that no peer has answered yet.
     asked: Option<SentRequest>,
     /// The number of requests without a usable answer. The batcher chooses the peer by this number, so a retry goes to the next peer.
@@ -75,10 +77,10 @@ pub(super) struct ArchiveWork<D: Disk> {
 }
 
 impl<D: Disk> ArchiveWork<D> {
-    /// `pause_ns` follows a step while the log is quiet.
     pub fn new(archive: Archive<D>, pause_ns: u64) -> Self {
         Self {
-            pace: Pace::new(archive.limits().step_bytes, pause_ns),
+            pace: Pace::new(Deadline::SEGMENT),
+            pause_ns,
             archive,
             is_ready: false,
             is_caught_up: false,
@@ -127,6 +129,14 @@ impl<D: Disk> ArchiveWork<D> {
     fn has_removed_events(&self, rules_index: LogIndex) -> bool {
         // Only `clean_index` is used, so the two offsets of the log are placeholders.
         self.archive.report(Offset::ZERO, Offset::ZERO).is_some_and(|report| report.clean_index < rules_index)
+    }
+
+    /// `is_behind`: further segments wait, so only events cause a pause.
+    fn finish_step(&mut self, is_behind: bool, now_ns: u64) {
+        self.pace.deadline = if is_behind { Deadline::LATE_SEGMENT } else { Deadline::SEGMENT };
+        let pause_ns = if is_behind { 0 } else { self.pause_ns };
+        self.pace.finish_step(self.archive.limits().step_bytes, now_ns + pause_ns);
+        self.due_ns = Some(self.pace.next_check_ns());
     }
 
     /// Decides after each step whether the next one may add events from the log.
@@ -283,7 +293,11 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         // The task may have made a step due.
         let reached_deadline = self.archiving.due_ns.take_if(|due_ns| now_ns >= *due_ns);
         if reached_deadline.is_some() && self.archiving.is_ready {
-            self.step_archive(LogIndex(committed), log_start, now_ns);
+            if self.archiving.pace.is_due(self.log.end_bytes(), now_ns) {
+                self.step_archive(LogIndex(committed), log_start, now_ns);
+            } else {
+                self.archiving.due_ns = Some(self.archiving.pace.next_check_ns());
+            }
         }
         if self.archiving.is_report_due {
             self.archiving.is_report_due = false;
@@ -326,8 +340,10 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
 
         let wait_ns = match step {
-            Step::Worked => self.archiving.pace.finish_step(self.log.end_bytes(), false),
-            Step::Behind => self.archiving.pace.finish_step(self.log.end_bytes(), true),
+            Step::Worked | Step::Behind => {
+                let end_ns = self.clock.now_ns().max(now_ns);
+                return self.archiving.finish_step(matches!(step, Step::Behind), end_ns);
+            }
             Step::Stored => {
                 self.keys.take_from(&mut self.archiving.archive);
                 self.archiving.is_report_due = true;

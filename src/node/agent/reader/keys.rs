@@ -11,8 +11,8 @@ use tercet_core::base::clock::Clock;
 use tercet_core::base::ids::{LogIndex, Offset};
 use tercet_core::entry::Place;
 
-use super::pace::Pace;
 use super::{COMMIT_CHECK_NS, LIST_RETRY_NS, Reader};
+use crate::agent::pace::{Deadline, Pace};
 use crate::archive::{Archive, ArchiveError, FileHeader};
 use crate::log::layout::ENTRIES_POSITION;
 use crate::log::{
@@ -130,7 +130,7 @@ impl<D: Disk> KeyWork<D> {
             wants_active: false,
             lookups: VecDeque::new(),
             due_ns: None,
-            pace: Pace::new(limits.step_bytes, limits.pause_ns),
+            pace: Pace::new(Deadline::SEGMENT),
             is_failing: false,
             written: 0,
             damaged: 0,
@@ -324,18 +324,26 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         // In this order: an index is readable only after the log writer has sent the changes before it.
         let committed = LogIndex(self.rings.commit_tail.readable_index());
         self.apply_segment_changes();
+        if !self.keys.pace.is_due(self.log.end_bytes(), now_ns) {
+            self.keys.due_ns = Some(self.keys.pace.next_check_ns());
+            return 0;
+        }
         let archive = self.archiving.is_ready.then_some(&mut self.archiving.archive);
         let progress = self.keys.step(&mut self.log, archive, committed);
         if !matches!(progress, Ok(Progress::Worked)) {
             self.keys.pace.rest();
         }
-        let pause_ns = match progress {
-            Ok(Progress::Worked) => Some(self.keys.pace.finish_step(self.log.end_bytes(), false)),
-            Ok(Progress::Waiting) => Some(COMMIT_CHECK_NS),
+        let end_ns = self.clock.now_ns().max(now_ns);
+        self.keys.due_ns = match progress {
+            Ok(Progress::Worked) => {
+                let limits = self.lists.limits();
+                self.keys.pace.finish_step(limits.step_bytes, end_ns + limits.pause_ns);
+                Some(self.keys.pace.next_check_ns())
+            }
+            Ok(Progress::Waiting) => Some(end_ns + COMMIT_CHECK_NS),
             Ok(Progress::Idle) => None,
-            Err(failure) => Some(self.note_key_failure(failure)),
+            Err(failure) => Some(end_ns + self.note_key_failure(failure)),
         };
-        self.keys.due_ns = pause_ns.map(|pause_ns| self.clock.now_ns().max(now_ns) + pause_ns);
         self.counters.key_filters_written.set(self.keys.written);
         self.counters.key_filters_damaged.set(self.keys.damaged);
         1

@@ -10,7 +10,6 @@ mod archive;
 mod filter_groups;
 mod keys;
 mod old_clock_steps;
-mod pace;
 mod search;
 mod stored;
 mod waiting;
@@ -35,6 +34,7 @@ use super::rings::cold_reads::{self, ColdReadError, ColdReadReply, ColdReadReque
 use super::rings::commands::{ArchiveEvent, CatchUpPurpose, CatchUpReply};
 use super::rings::control::Control;
 use super::service::{ReadEntries, ReadReply, ReadRequest, ReaderServiceRings, Wanted};
+use crate::agent::pace::{Deadline, Pace};
 use crate::archive::Archive;
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
 
@@ -64,6 +64,7 @@ pub struct Reader<D: Disk, C> {
     searched: Searched,
     /// When the next step for the lists may run.
     lists_due_ns: u64,
+    lists_pace: Pace,
     /// The last topic list could not be written, and a warning was logged.
     is_failing: bool,
     /// The list that the batcher requests from the peers.
@@ -171,6 +172,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             matches: Matches::default(),
             searched: Searched::default(),
             lists_due_ns: 0,
+            lists_pace: Pace::new(Deadline::SEGMENT),
             is_failing: false,
             wanted_list: None,
             run_sync: Box::new(run_sync),
@@ -253,8 +255,16 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         // In this order: an index is readable only after the log writer has sent the changes before it.
         let committed = LogIndex(self.rings.commit_tail.readable_index());
         self.apply_segment_changes();
+        if !self.lists_pace.is_due(self.log.end_bytes(), now_ns) {
+            self.lists_due_ns = self.lists_pace.next_check_ns();
+            return 0;
+        }
         let step = self.lists.step(&mut self.log, committed);
         self.check(&step);
+        let end_ns = self.clock.now_ns().max(now_ns);
+        if !matches!(step, Ok(ListStep::Worked)) {
+            self.lists_pace.rest();
+        }
         let pause_ns = match step {
             Ok(ListStep::Waiting) => COMMIT_CHECK_NS,
             Ok(ListStep::Failed(error)) => {
@@ -271,9 +281,14 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                 self.counters.lists_written.increment();
                 self.lists.limits().pause_ns
             }
-            Ok(ListStep::Worked) | Err(_) => self.lists.limits().pause_ns,
+            Ok(ListStep::Worked) => {
+                let limits = self.lists.limits();
+                self.lists_pace.finish_step(limits.step_bytes, end_ns + limits.pause_ns);
+                self.lists_pace.next_check_ns().saturating_sub(end_ns)
+            }
+            Err(_) => self.lists.limits().pause_ns,
         };
-        self.lists_due_ns = self.clock.now_ns().max(now_ns) + pause_ns;
+        self.lists_due_ns = end_ns + pause_ns;
         1
     }
 

@@ -194,6 +194,12 @@ impl<D: Disk> LogStore<D> {
                 || self.checkpoints.delete_older(&self.files, request.image.len() as u64)?))
     }
 
+    /// How much of an image of this size one step writes.
+    pub fn piece_bytes(&self, image_bytes: usize) -> usize {
+        let bytes_max = (self.files.options().segment_bytes() as usize / 16).min(PIECE_BYTES_MAX);
+        choose_piece_bytes(image_bytes, bytes_max)
+    }
+
     /// Writes the next piece, so that appends don't wait for a large image.
     fn continue_image(
         &mut self,
@@ -201,9 +207,7 @@ impl<D: Disk> LogStore<D> {
         draft: Draft<D::File>,
         start: usize,
     ) -> Result<(), LogError> {
-        let bytes_max = (self.files.options().segment_bytes() as usize / 16).min(PIECE_BYTES_MAX);
-        let piece_bytes = choose_piece_bytes(request.image.len(), bytes_max);
-        let end = request.image.len().min(start + piece_bytes);
+        let end = request.image.len().min(start + self.piece_bytes(request.image.len()));
         match self.write_image(&draft.file, &request, start..end) {
             Ok(()) if end < request.image.len() => {
                 self.checkpoints.set_stage(Stage::Writing { request, draft, written_bytes: end })

@@ -1,5 +1,5 @@
 //! Encodes the applied state, for this node's files, a peer or a backup. A table with a million ids would hold up heartbeats, so
-//! it is encoded in pieces. Nobody waits for this node's own checkpoint, so a pause follows each piece of that.
+//! it is encoded in pieces. Nobody waits for this node's own checkpoint, so that is a background job with a [`Pace`].
 //!
 //! The producers' table is borrowed mutably only to track the progress of the encoding. Entries can be applied between two pieces,
 //! and the checkpoint still has one state: the first step encodes the producers, and notes which ids the later pieces must contain.
@@ -9,6 +9,7 @@ use tercet_core::base::ids::{EntryId, GroupId};
 use tercet_core::entry::{LogBase, LogStart, WholeConfiguration};
 
 use crate::agent::batcher::context::Context;
+use crate::agent::pace::{Deadline, Pace};
 use crate::log::checkpoint::{ImageWriter, PIECE_PAUSE_NS, choose_piece_bytes};
 use crate::log::{Checkpoint, CheckpointRequest};
 use crate::raft::TermRuns;
@@ -30,7 +31,7 @@ struct Draft {
     /// A copy or a full disk waits for this checkpoint, so no pause follows a piece.
     is_awaited: bool,
     piece_bytes: usize,
-    next_piece_ns: u64,
+    pace: Pace,
 }
 
 /// An encoded checkpoint for a peer or a backup.
@@ -50,7 +51,7 @@ pub struct Encoder {
 
 impl Encoder {
     pub fn deadline_ns(&self) -> Option<u64> {
-        self.draft.as_ref().map(|draft| draft.next_piece_ns)
+        self.draft.as_ref().map(|draft| draft.pace.next_check_ns())
     }
 
     pub fn drop_old_copy(&mut self, now_ns: u64) {
@@ -104,21 +105,21 @@ impl Encoder {
         let end = LogBase { id, chain, next_offset, log_time_ns };
         let piece_bytes = choose_piece_bytes(bytes, cx.settings.limits.checkpoint_bytes_limit);
         let is_awaited = is_copy;
-        let next_piece_ns = cx.now_ns;
-        self.draft =
-            Some(Draft { image, end, log_start, runs, is_copy, is_awaited, piece_bytes, next_piece_ns });
+        let pace = Pace::new(Deadline::CHECKPOINT);
+        self.draft = Some(Draft { image, end, log_start, runs, is_copy, is_awaited, piece_bytes, pace });
         Some(bytes)
     }
 
-    pub fn is_piece_due(&self, now_ns: u64) -> bool {
-        self.draft.as_ref().is_some_and(|draft| draft.is_awaited || now_ns >= draft.next_piece_ns)
+    pub fn is_piece_due(&mut self, cx: &Context) -> bool {
+        let Some(draft) = &mut self.draft else { return false };
+        draft.is_awaited || draft.pace.is_due(cx.log.appended_bytes(), cx.now_ns)
     }
 
     /// Encodes the next piece. Returns this node's own checkpoint once it is finished. A finished copy waits for [`Encoder::take_copy`].
     pub fn encode_piece(&mut self, producers: &mut Producers, now_ns: u64) -> Option<CheckpointRequest> {
         let draft = self.draft.as_mut()?;
         let has_more = draft.image.append(|out| producers.continue_state(out, draft.piece_bytes));
-        draft.next_piece_ns = now_ns + PIECE_PAUSE_NS;
+        draft.pace.finish_step(draft.piece_bytes as u64, now_ns + PIECE_PAUSE_NS);
         let Draft { image, end, log_start, runs, is_copy, .. } = self.draft.take_if(|_| !has_more)?;
         let request = CheckpointRequest { image: image.finish().into(), id: end.id, log_start, runs };
         if !is_copy {

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use tercet_core::base::ids::{Epoch, Offset, Sequence};
+use tercet_core::base::ids::{Epoch, LogIndex, Offset, Sequence};
 use tercet_core::base::service::ServiceKind;
 use tercet_core::entry::{
     ArchiveRules, ClockTimes, DueClock, EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER,
@@ -34,6 +34,8 @@ pub(super) struct ExpiryQuery {
     is_open: bool,
     /// The due rows, from their arrival until the log has capacity for their deletes.
     answer: Option<DueRows>,
+    /// The last entry at the time when the answer first met an open batch.
+    waits_behind: Option<LogIndex>,
     /// The hashes of the rows that the leader has taken since the question. The answer may have older versions of them.
     changed: BTreeSet<u64>,
     sweeps: Sweeps,
@@ -49,6 +51,7 @@ impl ExpiryQuery {
     fn close(&mut self) {
         self.is_open = false;
         self.answer = None;
+        self.waits_behind = None;
         self.changed.clear();
     }
 
@@ -103,6 +106,11 @@ impl Publishing {
     /// tables, so a later question finds it.
     pub fn expire_rows(&mut self, now: ClockTimes, cx: &mut Context) -> usize {
         if self.due.answer.is_none() || !accepts_events(cx) || !self.has_capacity_between_frames(cx) {
+            return 0;
+        }
+        // Sealing the open batch early would cost each node one more flush. So the rows follow that batch.
+        let last = cx.log.last().index;
+        if self.has_open_batch() && *self.due.waits_behind.get_or_insert(last) == last {
             return 0;
         }
         assert!(self.due.is_open, "changes of rows are recorded until the answer is used");

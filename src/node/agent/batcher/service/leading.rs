@@ -141,7 +141,7 @@ impl Services {
         let claim = self.log_claim(view);
         if let (Some(claim), Some(save)) = (claim, self.local.as_mut().and_then(|local| local.save.as_mut()))
         {
-            save.allowed_growth = Space::measure(claim, other, view).choose_growth();
+            save.pace.deadline = Space::measure(claim, other, view).choose_deadline();
         }
     }
 

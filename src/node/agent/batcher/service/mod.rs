@@ -53,6 +53,7 @@ use super::peers::{PeerService, Peers};
 use super::retention::Boundaries;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::counters::{ProgramCounters, TablesCounters};
+use crate::agent::pace::Deadline;
 use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{LocalParts, Question, ServiceLimits};
 use crate::protocol::peer::{Report, ServiceReport};
@@ -344,7 +345,10 @@ impl Services {
 
     /// Whether this node saves at less than the pace of the events.
     pub fn has_slow_save(&self) -> bool {
-        self.local.as_ref().and_then(|local| local.save.as_ref()).is_some_and(|save| save.allowed_growth > 1)
+        self.local
+            .as_ref()
+            .and_then(|local| local.save.as_ref())
+            .is_some_and(|save| save.pace.deadline > Deadline::SNAPSHOT_WITH_LITTLE_SPACE)
     }
 
     /// Whether it is time to check the condition again.

@@ -1,7 +1,7 @@
 //! A save of this node's service. The parts go to the leader, and are sent again until this node's log has them in order.
 //!
-//! A [`Save`] writes one snapshot to the log. Sent at once, the snapshot would delay later events. So the parts are paced: by short
-//! bursts in a quiet log, and otherwise in proportion to the other entries. A last part makes the snapshot valid. It is sent when
+//! A [`Save`] writes one snapshot to the log. Sent at once, the snapshot would delay later events. So it is a background job
+//! with a [`Pace`], whose step is a burst of parts. A last part makes the snapshot valid. It is sent when
 //! all other parts, and all outputs before the snapshot, are committed, and the comparison has a result.
 //!
 //! This file changes only [`Save`]; `local.rs` sends the parts.
@@ -14,12 +14,13 @@ use tercet_core::base::ids::{LogIndex, NodeId, Term};
 use tercet_core::base::service::ServiceKind;
 use tercet_core::entry::{Entry, Proof, StatePart};
 
+use crate::agent::pace::{Deadline, Pace};
 use crate::agent::service::{SavePiece, StartedSave};
 use crate::stream::StoredService;
 
 /// Most parts that are sent and not in the log.
 const WINDOW: usize = 32;
-/// While few events arrive, this many parts are sent together. A pause follows, so that most events wait for no part.
+/// This many parts are sent together. A pause follows, so that most events wait for no part.
 const BURST: usize = 4;
 const PAUSE_NS_MAX: u64 = 20 * NS_PER_MS;
 const RESEND_NS: u64 = NS_PER_S;
@@ -57,13 +58,13 @@ pub(super) struct Save {
     leader: Option<(NodeId, Term)>,
     resend_ns: u64,
     part_bytes: usize,
-    /// Bytes that may be sent. Other entries add to them, so that the log grows only by a limited amount during the save.
-    credit_bytes: usize,
-    /// The log may grow by this many bytes of other entries for each byte of the state.
-    pub(super) allowed_growth: usize,
+    /// The parts of the present burst that aren't sent yet.
+    burst_parts: usize,
+    /// The other entries that were applied during the save.
+    log_bytes: u64,
+    pub(super) pace: Pace,
     /// Since when parts are unconfirmed.
     busy_since_ns: u64,
-    next_burst_ns: u64,
     /// Since when the last part waits for outputs.
     waiting_since_ns: Option<u64>,
     pub(super) started_ns: u64,
@@ -88,10 +89,10 @@ impl Save {
             leader: None,
             resend_ns: 0,
             part_bytes,
-            credit_bytes: 0,
-            allowed_growth: 1,
+            burst_parts: 0,
+            log_bytes: 0,
+            pace: Pace::new(Deadline::SNAPSHOT_WITH_LITTLE_SPACE),
             busy_since_ns: 0,
-            next_burst_ns: 0,
             waiting_since_ns: None,
             started_ns,
             problem: None,
@@ -104,16 +105,14 @@ impl Save {
     }
 
     pub(super) fn deadline_ns(&self) -> Option<u64> {
-        let is_pausing =
-            self.pieces.is_some() && self.unconfirmed.is_empty() && self.credit_bytes < self.part_bytes;
-        (is_pausing && self.leader.is_some()).then_some(self.next_burst_ns)
+        let is_pausing = self.pieces.is_some() && self.unconfirmed.is_empty() && self.burst_parts == 0;
+        (is_pausing && self.leader.is_some()).then_some(self.pace.next_check_ns())
     }
 
     /// The entry is committed, with this part if it has one. False: the save is over.
     pub(super) fn note_applied(&mut self, entry: &Entry, part: Option<&StatePart>, now_ns: u64) -> bool {
         let Some(part) = part else {
-            let earned_bytes = entry.len_bytes() / self.allowed_growth;
-            self.credit_bytes = (self.credit_bytes + earned_bytes).min(WINDOW * self.part_bytes);
+            self.log_bytes += entry.len_bytes() as u64;
             return true;
         };
         if part.save != self.next.save {
@@ -126,8 +125,10 @@ impl Save {
                 self.first_part = entry.index();
             }
             self.resend_ns = now_ns + RESEND_NS;
-            // The pause is twice as long as the burst took, so parts are in flight for about a third of the time.
-            self.next_burst_ns = now_ns + (2 * (now_ns - self.busy_since_ns)).min(PAUSE_NS_MAX);
+            if self.unconfirmed.is_empty() {
+                // The pause is twice as long as the burst took, so parts are in flight for about a third of the time.
+                self.pace.pause_until(now_ns + (2 * (now_ns - self.busy_since_ns)).min(PAUSE_NS_MAX));
+            }
         }
         !part.is_last()
     }
@@ -151,11 +152,8 @@ impl Save {
         let sent = self.unconfirmed.len();
         if sent == 0 {
             self.busy_since_ns = now_ns;
-            if now_ns >= self.next_burst_ns {
-                self.credit_bytes = self.credit_bytes.max(BURST * self.part_bytes);
-            }
         }
-        self.take_pieces()?;
+        self.take_pieces(now_ns)?;
         // If all nodes restart with this state, nobody computes the outputs before it again.
         let has_outputs = stored.next_output >= self.next.next_output;
         if !has_outputs
@@ -186,17 +184,27 @@ impl Save {
         })
     }
 
+    /// Whether a part may be sent now. Begins the next burst, if that is due.
+    fn has_burst(&mut self, now_ns: u64) -> bool {
+        if self.burst_parts == 0 && self.pace.is_due(self.log_bytes, now_ns) {
+            self.burst_parts = BURST;
+            // The commit of the burst sets the pause.
+            self.pace.finish_step((BURST * self.part_bytes) as u64, now_ns + RESEND_NS);
+        }
+        self.burst_parts > 0
+    }
+
     /// `None`: the program has failed.
-    fn take_pieces(&mut self) -> Option<()> {
+    fn take_pieces(&mut self, now_ns: u64) -> Option<()> {
         while self.unconfirmed.len() < WINDOW
-            && self.credit_bytes >= self.part_bytes
+            && self.has_burst(now_ns)
             && let Some(piece) = self.pieces.as_ref().and_then(|pieces| pieces.try_recv().ok())
         {
             match piece {
                 SavePiece::Bytes(bytes) => {
                     let part = self.next;
                     self.next.position += bytes.len() as u64;
-                    self.credit_bytes -= self.part_bytes;
+                    self.burst_parts -= 1;
                     self.unconfirmed.push_back(SnapshotPart { part, bytes });
                 }
                 SavePiece::End(Ok(())) => self.pieces = None,

@@ -9,6 +9,7 @@ use tercet_core::base::ids::LogIndex;
 use tercet_core::base::service::ServiceKind;
 
 use super::{Services, View};
+use crate::agent::pace::Deadline;
 use crate::protocol::peer::DiskSpace;
 
 /// Unless space is short, saves take one byte of the log for this many others.
@@ -58,10 +59,16 @@ impl Space {
 
     /// The log may grow by this many times the size of a snapshot before the next one.
     pub fn choose_factor(&self) -> u64 {
+        if self.own.kind == ServiceKind::Tables && self.has_plenty() {
+            TABLES_GROWTH_FACTOR
+        } else {
+            GROWTH_FACTOR
+        }
+    }
+
+    fn has_plenty(&self) -> bool {
         let plenty_bytes = self.own.state_bytes.saturating_mul(GROWTH_FACTOR * TABLES_GROWTH_FACTOR);
-        let has_plenty =
-            self.disks.iter().all(|disk| disk.is_some_and(|disk| disk.free_bytes >= plenty_bytes));
-        if self.own.kind == ServiceKind::Tables && has_plenty { TABLES_GROWTH_FACTOR } else { GROWTH_FACTOR }
+        self.disks.iter().all(|disk| disk.is_some_and(|disk| disk.free_bytes >= plenty_bytes))
     }
 
     pub fn is_worth_a_save(&self) -> bool {
@@ -73,11 +80,16 @@ impl Space {
         disk.free_bytes < both_bytes.saturating_mul(GROWTH_FACTOR)
     }
 
-    /// The bytes of other entries that the log may get for each byte of a save. A slower save delays them less, but the log is
-    /// trimmed later. So each disk must be known to have space for that.
-    pub fn choose_growth(&self) -> usize {
+    /// A slower save delays other entries less, but the log is trimmed later. So each disk must be known to have space for that.
+    pub fn choose_deadline(&self) -> Deadline {
         let has_space = self.disks.iter().all(|disk| disk.is_some_and(|disk| !self.is_short(&disk)));
-        if has_space { 2 } else { 1 }
+        if !has_space {
+            Deadline::SNAPSHOT_WITH_LITTLE_SPACE
+        } else if self.has_plenty() {
+            Deadline::SNAPSHOT_WITH_PLENTY_OF_SPACE
+        } else {
+            Deadline::SNAPSHOT
+        }
     }
 
     /// Whether the next regular saves may not fit any more, while this one fits everywhere and frees more than it takes.
@@ -103,7 +115,7 @@ impl Space {
 
 #[cfg(test)]
 mod tests {
-    use super::{DiskSpace, LogClaim, LogIndex, ServiceKind, Space};
+    use super::{Deadline, DiskSpace, LogClaim, LogIndex, ServiceKind, Space};
 
     /// The state has 100 bytes.
     fn space(freed_bytes: u64, free: [u64; 3]) -> Space {
@@ -139,9 +151,11 @@ mod tests {
 
     #[test]
     fn save_hurries_if_a_disk_may_be_short() {
-        assert_eq!(space(0, [400; 3]).choose_growth(), 2);
-        assert_eq!(space(0, [400, 399, 400]).choose_growth(), 1);
-        assert_eq!(Space { disks: vec![None], ..space(0, [400; 3]) }.choose_growth(), 1);
+        assert_eq!(space(0, [6400; 3]).choose_deadline(), Deadline::SNAPSHOT_WITH_PLENTY_OF_SPACE);
+        assert_eq!(space(0, [400; 3]).choose_deadline(), Deadline::SNAPSHOT);
+        assert_eq!(space(0, [400, 399, 400]).choose_deadline(), Deadline::SNAPSHOT_WITH_LITTLE_SPACE);
+        let unknown = Space { disks: vec![None], ..space(0, [400; 3]) };
+        assert_eq!(unknown.choose_deadline(), Deadline::SNAPSHOT_WITH_LITTLE_SPACE);
     }
 
     #[test]
