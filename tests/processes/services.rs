@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod agreement;
+mod followers;
 mod threads;
 
 use std::error::Error as StdError;
@@ -51,6 +52,7 @@ struct Program {
     has_new_format: bool,
     /// It sends each output this many times more.
     copies: u64,
+    version: Option<&'static str>,
 }
 
 #[derive(Clone, Copy)]
@@ -213,6 +215,9 @@ impl Nodes {
             let mut builder = Node::builder(Settings::from_file(self.config(at)).unwrap()).format_if_new();
             if let Some(name) = name {
                 builder = builder.service(name, move || Sum { sum: 0, program: Arc::clone(&program) });
+            }
+            if let Some(version) = self.programs[at].version {
+                builder = builder.service_version(version);
             }
             match builder.start() {
                 // A child process of another test can have a copy of the old listener until its `exec`.

@@ -3,7 +3,9 @@
 use std::assert_matches;
 use std::fs;
 
-use crate::cluster::{DISK_STALL_LIMIT_S, Running, run, run_with_own_nodes, spawn_program, tercet, wait_for};
+use crate::cluster::{
+    DISK_STALL_LIMIT_S, Running, TestCluster, run, run_with_own_nodes, spawn_program, tercet, wait_for,
+};
 use crate::needs::{Skip, skip};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -166,6 +168,9 @@ fn bench_measures_replies() {
     let load = "--call --rate max --size 64 --duration 300ms --warmup 0s";
     let sleeping = start(&format!("bench --nodes 1 {load}"), &[]).wait().expect_code(0).text();
     assert!(sleeping.contains("\nreply "), "{sleeping}");
+    let cluster = TestCluster::start(1);
+    let without_service = start(&format!("bench --servers {} {load}", cluster.servers()), &[]).wait();
+    without_service.expect_code(1).expect_line("service");
     start("bench --call --timers 5", &[]).wait().expect_code(2).expect_line("--call");
     if find_node_core().is_some() {
         let result = start(&format!("{SPIN} --shared-memory {load}"), &[]).wait().expect_code(0).json();

@@ -2,11 +2,18 @@
 
 use super::{Nodes, Ordering};
 
-const ON_NODE: &str = "threads.idle = 'spin'\nthreads.service = 'node'";
+#[test]
+fn service_that_hangs_on_a_spinning_thread_stops_no_event() {
+    hang_on_the_nodes_thread("spin");
+}
 
 #[test]
-fn service_that_hangs_on_the_nodes_thread_stops_no_event() {
-    let mut nodes = Nodes::start(1, ON_NODE);
+fn service_that_hangs_on_a_sleeping_thread_stops_no_event() {
+    hang_on_the_nodes_thread("park");
+}
+
+fn hang_on_the_nodes_thread(idle: &str) {
+    let mut nodes = Nodes::start(1, &format!("threads.idle = '{idle}'\nthreads.service = 'node'"));
     nodes.publish(&["1"]);
     assert_eq!(nodes.read_outputs(1, 1), ["1 out 1"]);
     nodes.command(&["service", "snapshot"]).expect_code(0);

@@ -11,6 +11,7 @@ mod membership;
 mod paper;
 mod pitfalls_core;
 mod progress;
+mod promises;
 mod reads;
 mod replication;
 mod unconfirmed_tail;

@@ -15,6 +15,17 @@ pub enum DiskFault {
     UnconfirmedTail,
 }
 
+/// Whether leaders make promises (decision 0036). Tests use the wrong kinds to prove that the properties notice them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Promises {
+    None,
+    Right,
+    /// The leader promises entries that it has not stored.
+    OfUnstoredEntries,
+    /// A follower answers clients as soon as it has the promise.
+    AnsweredAtOnce,
+}
+
 /// How often each kind of step may happen on one path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
@@ -46,6 +57,7 @@ pub struct Bounds {
     /// Whether pre-votes are messages. If not, an election begins directly with the votes if a quorum would grant the
     /// pre-vote. That is equivalent because pre-votes change no term and no log.
     pub pre_votes: bool,
+    pub promises: Promises,
     pub disk_fault: DiskFault,
 }
 
@@ -66,6 +78,7 @@ impl Bounds {
         trims: 0,
         link: 1,
         pre_votes: false,
+        promises: Promises::None,
         disk_fault: DiskFault::None,
     };
 

@@ -10,6 +10,7 @@ use tercet::base::ids::LogIndex;
 use tercet::raft::{FinishedRead, HardStateWrite, Membership, MembershipLog, Message, Role, TimerKind};
 
 pub use super::bounds::Bounds;
+use super::bounds::Promises;
 use super::hashed::Hashed;
 use super::history::History;
 use super::node::Pending;
@@ -377,7 +378,7 @@ impl State {
         if leads {
             self.replicate(bounds, place, &mut node);
         }
-        history.note_committed(place, &node.raft);
+        history.note_committed(place, &node.raft, node.raft.commit_index());
         if node.raft.unconfirmed_tail().is_some()
             && !matches!(node.raft.role(), Role::Follower | Role::Learner)
         {
@@ -409,6 +410,9 @@ impl State {
                 };
                 node.raft.sent(id(peer), last, 0);
                 self.send(bounds, place, peer, Payload::Raft(message));
+            }
+            if let Some(promise) = make_promise(bounds, node, peer) {
+                self.send(bounds, place, peer, Payload::Raft(promise));
             }
             if node.raft.needs_checkpoint(id(peer)) {
                 let base = node.raft.log().base();
@@ -442,9 +446,19 @@ fn is_stale(envelope: &Envelope, durable: tercet::base::ids::Term) -> bool {
             message @ (Message::VoteReply { .. }
             | Message::AppendReply { .. }
             | Message::HeartbeatReply { .. }
+            | Message::Promise { .. }
             | Message::TimeoutNow { .. }),
         ) => message.term() < durable,
         _ => false,
+    }
+}
+
+fn make_promise(bounds: &Bounds, node: &mut Node, peer: usize) -> Option<Message> {
+    let last = node.raft.last_id();
+    match bounds.promises {
+        Promises::None => None,
+        Promises::Right | Promises::AnsweredAtOnce => node.raft.take_promise(id(peer)),
+        Promises::OfUnstoredEntries => Some(Message::Promise { term: last.term, index: last.index }),
     }
 }
 
@@ -453,11 +467,14 @@ fn fire(node: &mut Node, kind: TimerKind) -> bool {
     true
 }
 
-fn deliver(bounds: &Bounds, node: &mut Node, history: &History, envelope: &Envelope) -> bool {
+fn deliver(bounds: &Bounds, node: &mut Node, history: &mut History, envelope: &Envelope) -> bool {
     match &envelope.payload {
         Payload::Raft(message) => {
             let before = node.raft.clone();
             node.raft.step(id(envelope.from), message.clone());
+            if let (Promises::AnsweredAtOnce, Message::Promise { index, .. }) = (bounds.promises, message) {
+                history.note_committed(envelope.to, &node.raft, node.raft.last_id().index.min(*index));
+            }
             // A message without effect needs no step.
             return node.raft.has_ready() || node.raft != before;
         }

@@ -18,7 +18,7 @@ pub struct History {
     pub leaders: Vec<(Term, usize)>,
     /// Terms of the committed entries, from index 1 on.
     pub committed: Vec<Term>,
-    /// The term in which each of them was committed. The leader that committed it is the first to know.
+    /// The term in which each of them was committed. A node of that term is the first to know.
     committed_in: Vec<Term>,
     configurations: Vec<(Term, LogIndex, Membership)>,
     reads: Vec<Asked>,
@@ -86,11 +86,11 @@ impl History {
         }
     }
 
-    /// Records and checks the entries that a node knows as committed.
-    pub fn note_committed(&mut self, place: usize, raft: &Raft) {
+    /// Records and checks the entries that a node knows as committed. It may answer their clients.
+    pub fn note_committed(&mut self, place: usize, raft: &Raft, last: LogIndex) {
         let log = raft.log();
         let term = raft.term();
-        for at in 0..raft.commit_index().get() as usize {
+        for at in 0..last.get() as usize {
             let known = self.committed.get(at).copied();
             let here = log.term_at(LogIndex(at as u64 + 1)).filter(|_| at as u64 >= log.base().index.get());
             match (known, here) {

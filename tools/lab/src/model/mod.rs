@@ -15,6 +15,7 @@ use stateright::{Model, Property};
 use tercet::base::ids::{EntryId, LogIndex, NodeId};
 use tercet::raft::{Membership, Role, TermRuns};
 
+use bounds::Promises;
 use cluster::{Bounds, State, Step};
 
 impl Model for Bounds {
@@ -99,6 +100,16 @@ fn sometimes_with_more(bounds: &Bounds) -> Vec<Property<Bounds>> {
                 && state.nodes.iter().all(|node| node.disk.hard.unconfirmed_tail.is_none())
         }));
         all.push(Property::sometimes("an unconfirmed tail is dropped", is_tail_dropped));
+    }
+    if bounds.promises != Promises::None {
+        all.push(Property::sometimes("a follower commits before its leader", |_, state: &State| {
+            let is_behind = |leader: &cluster::Node, node: &cluster::Node| {
+                leader.raft.term() == node.raft.term()
+                    && leader.raft.commit_index() < node.raft.commit_index()
+            };
+            let mut leaders = state.nodes.iter().filter(|node| node.leads());
+            leaders.any(|leader| state.nodes.iter().any(|node| is_behind(leader, node)))
+        }));
     }
     if bounds.transfers > 0 {
         all.push(Property::sometimes("leadership is transferred", |bounds: &Bounds, state: &State| {

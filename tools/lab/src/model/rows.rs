@@ -1,5 +1,6 @@
 //! The bounds that are checked: the short rows by a test, all rows by `tercet-lab model`.
 
+use crate::model::bounds::Promises;
 use crate::model::cluster::Bounds;
 
 pub struct Row {
@@ -21,6 +22,7 @@ const fn long(name: &'static str, states: usize, bounds: Bounds) -> Row {
 
 const MINIMAL: Bounds = Bounds::MINIMAL;
 const CHANGING: Bounds = Bounds { learners: 1, changes: 2, ..MINIMAL };
+pub const PROMISING: Bounds = Bounds { proposals: 1, promises: Promises::Right, ..MINIMAL };
 
 pub const ROWS: &[Row] = &[
     short("election, entry, crash", 56_162, Bounds { proposals: 1, crashes: 1, ..MINIMAL }),
@@ -64,6 +66,11 @@ pub const ROWS: &[Row] = &[
     long("transfer, two elections", 2_399_178, Bounds { transfers: 1, elections: 2, ..MINIMAL }),
     short("read", 1_603, Bounds { reads: 1, ..MINIMAL }),
     long("read, two elections", 713_196, Bounds { reads: 1, elections: 2, ..MINIMAL }),
+    short("promises: crash", 0, Bounds { crashes: 1, ..PROMISING }),
+    short("promises: read", 0, Bounds { reads: 1, ..PROMISING }),
+    long("promises: two elections", 0, Bounds { elections: 2, ..PROMISING }),
+    long("promises: torn log", 0, Bounds { tears: 1, ..PROMISING }),
+    long("promises: 3-4-3", 0, Bounds { promises: Promises::Right, ..CHANGING }),
     short("checkpoint: election, entry", 52_190, Bounds { trims: 1, proposals: 1, ..MINIMAL }),
     long("checkpoint: two elections", 364_278, Bounds { trims: 1, elections: 2, ..MINIMAL }),
     long(

@@ -209,6 +209,27 @@ const STORAGE: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "promises",
+        about: "followers of a `memory` cluster commit and answer before their leader, among kills and slow disks",
+        features: &[Feature::Memory, Feature::Library, Feature::Readers, Feature::Service],
+        faults: &[
+            fault::KILL,
+            fault::PARTITION_FULL,
+            fault::WEATHER,
+            fault::CLOG,
+            fault::STALLED_DISK,
+            fault::TRANSFER,
+        ],
+        adjust: |plan| {
+            plan.publishers.iter_mut().for_each(|publisher| publisher.pause_ns = 200 * NS_PER_MS);
+            if plan.generator("caller").chance(500_000) {
+                plan.library = super::program::Kind::Caller;
+            }
+        },
+        reaches: &["follower_answered"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "remounts",
         about: "file systems of a `memory` cluster become read-only, and are mounted again",
         features: &[Feature::Memory, Feature::CleanStops],

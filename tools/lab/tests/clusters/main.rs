@@ -1,5 +1,6 @@
 //! Real clusters under faults. These tests mostly wait, so they share one program, which runs several at a time.
 
+mod answers;
 #[path = "../../../../tests/cluster/mod.rs"]
 mod cluster;
 mod end_to_end;

@@ -4,9 +4,9 @@
 use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
-use tercet_lab::model::bounds::DiskFault;
+use tercet_lab::model::bounds::{DiskFault, Promises};
 use tercet_lab::model::cluster::Bounds;
-use tercet_lab::model::rows::ROWS;
+use tercet_lab::model::rows::{PROMISING, ROWS};
 
 /// Stops the checker if the model has grown unexpectedly. The limit includes repeated states.
 const STATES_MAX: usize = 30_000_000;
@@ -26,7 +26,7 @@ fn raft_is_safe_within_small_bounds() {
     }
 }
 
-/// The checker must find a violation if a disk loses data that it reported as flushed.
+/// The checker must find a violation if a disk loses data that it reported as flushed, or a node relies on data that it has not stored.
 #[test]
 fn lost_writes_are_detected() {
     // Assertions in Raft fail here as expected, so print no panics of the checker's threads.
@@ -36,12 +36,13 @@ fn lost_writes_are_detected() {
             usual(info);
         }
     }));
-    for (disk_fault, bounds) in [
-        (DiskFault::HardState, Bounds { elections: 2, crashes: 1, ..Bounds::MINIMAL }),
-        (DiskFault::Log, Bounds { crashes: 1, ..Bounds::MINIMAL }),
-        (DiskFault::UnconfirmedTail, Bounds { elections: 2, tears: 1, ..Bounds::MINIMAL }),
+    for bounds in [
+        Bounds { disk_fault: DiskFault::HardState, elections: 2, crashes: 1, ..Bounds::MINIMAL },
+        Bounds { disk_fault: DiskFault::Log, crashes: 1, ..Bounds::MINIMAL },
+        Bounds { disk_fault: DiskFault::UnconfirmedTail, elections: 2, tears: 1, ..Bounds::MINIMAL },
+        Bounds { promises: Promises::OfUnstoredEntries, ..PROMISING },
+        Bounds { promises: Promises::AnsweredAtOnce, ..PROMISING },
     ] {
-        let bounds = Bounds { disk_fault, ..bounds };
         let checker = bounds
             .checker()
             .threads(2)
@@ -51,6 +52,6 @@ fn lost_writes_are_detected() {
             .join();
         let broken: Vec<_> = checker.discoveries().into_keys().collect();
         let always = ["no invariant is broken", "log matching", "committed entries are durable on a quorum"];
-        assert!(broken.iter().any(|name| always.contains(name)), "{disk_fault:?}: only {broken:?}");
+        assert!(broken.iter().any(|name| always.contains(name)), "{bounds:?}: only {broken:?}");
     }
 }

@@ -13,6 +13,7 @@ mod credit;
 mod election_safety;
 mod erased_rows;
 mod exactly_once;
+mod follower_commits;
 mod ids;
 mod kafka;
 mod kept_rules;
@@ -269,6 +270,7 @@ impl Invariants {
             Box::new(state_machine_safety::StateMachineSafety::default()),
             Box::new(bounded_memory::BoundedMemory::new(limits, recovered_bytes)),
             Box::new(commit_never_falls::CommitNeverFalls::default()),
+            Box::new(follower_commits::FollowerCommits::default()),
             Box::new(checksums::Checksums::default()),
             Box::new(acknowledged::Acknowledged::default()),
             Box::new(exactly_once::ExactlyOnce),

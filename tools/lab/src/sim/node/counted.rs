@@ -1,8 +1,9 @@
 //! The rare states that the simulator learns from the counters of a node.
 
 /// Rare states, with the agents' counters that count them.
-pub(super) const COUNTED: [(&str, &str); 36] = [
+pub(super) const COUNTED: [(&str, &str); 37] = [
     ("sealed_early", "batcher_batches_sealed_early"),
+    ("follower_answered", "batcher_events_answered_as_follower"),
     ("trim", "batcher_trims"),
     ("single_entry", "log_writer_single_entries"),
     ("checkpoint", "log_writer_checkpoints"),

@@ -174,7 +174,7 @@ fn append_frame(entries: Vec<Entry>) -> PeerFrame<'static> {
 const NODE_4: PeerAddress<'_> =
     PeerAddress { node_id: NodeId(4), client: "node-4.example:9001", peer: "node-4.example:9101" };
 
-fn reports() -> [Report; 16] {
+fn reports() -> [Report; 17] {
     let settings =
         RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20, slack_age_ns: None };
     let part = StatePart {
@@ -189,6 +189,7 @@ fn reports() -> [Report; 16] {
     [
         Report::FlushTime { flush_ns: 1_500_000 },
         Report::ClockTime { unix_ns: 1_797_869_988_000_000_000 },
+        Report::ServiceVersion { checksum: 0x1ad5_be0d },
         Report::Subscribers { has_subscribers: true },
         Report::Retention(RetentionSettings { slack_age_ns: Some(600_000_000_000), ..settings }),
         Report::CopyRefused { start: StartId { count: 4, nonce: 0x5eed } },
