@@ -53,9 +53,10 @@ def describe_waits(series: Series, title: str, column: str, convert: Callable[[s
 def list_three_node_latencies() -> Iterator[Headline]:
     cores = "3 nodes and the client share 1 core"
     series = Series("aeron-three-nodes")
-    own = describe_waits(series, "Tercet, `park`", "with a flush", convert_to_ms)
-    aeron = convert_to_ms(series.cell("Aeron Cluster", "with a flush"))
-    yield Headline("1,000 events/s, with a flush", cores, own, f"Aeron Cluster: {aeron} to the reply")
+    for case, column in ("with a flush", "the same with a flush"), ("no flush", "three on one core"):
+        own = describe_waits(series, "Tercet, `spin`", column, convert_to_ms)
+        aeron = convert_to_ms(series.cell("Aeron Cluster", column))
+        yield Headline(f"1,000 events/s, {case}", f"{cores}, and poll", own, f"Aeron Cluster: {aeron} to the reply")
     series = Series("all-features")
     for title, suffix in ("plain events", ""), ("all features", " and all features"):
         own = f"{series.cell(title, 'p50, ms')} / {series.cell(title, 'p99, ms')} ms"

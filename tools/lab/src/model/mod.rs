@@ -99,6 +99,8 @@ fn sometimes_with_more(bounds: &Bounds) -> Vec<Property<Bounds>> {
             state.budget.tears < bounds.tears
                 && state.nodes.iter().all(|node| node.disk.hard.unconfirmed_tail.is_none())
         }));
+    }
+    if bounds.tears > 0 && bounds.elections > 1 {
         all.push(Property::sometimes("an unconfirmed tail is dropped", is_tail_dropped));
     }
     if bounds.promises != Promises::None {

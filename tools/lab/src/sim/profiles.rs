@@ -222,6 +222,8 @@ const STORAGE: &[Profile] = &[
         ],
         adjust: |plan| {
             plan.publishers.iter_mut().for_each(|publisher| publisher.pause_ns = 200 * NS_PER_MS);
+            // Some calls have outputs that fill a whole entry.
+            plan.shape.segment_bytes = plan.shape.segment_bytes.max(512 << 10);
             if plan.generator("caller").chance(500_000) {
                 plan.library = super::program::Kind::Caller;
             }

@@ -126,12 +126,14 @@ fn consumer_of_the_previous_release_ends_at_a_loss() {
 /// The previous release closes the connection at an unknown kind. So a new message needs a check of the protocol before it is sent.
 #[test]
 fn previous_release_knows_each_message() {
+    // Their senders check the protocol.
+    const CHECKED: [u8; 3] = [kind::PROMISE, kind::SERVICE_VERSION, kind::AWAIT_ANSWERS];
     let kind_of =
         |bytes: &[u8]| split_frame(bytes).expect("a valid frame").expect("a complete frame").0.header.kind;
     let released =
         BTreeSet::from_iter(docs::hex_dumps(RELEASED_DUMPS).iter().map(|(_, bytes)| kind_of(bytes)));
-    let unknown = Vec::from_iter(kind::ALL.iter().filter(|(kind, _)| !released.contains(kind)));
-    assert!(unknown.is_empty(), "{unknown:?}");
+    let unknown = kind::ALL.iter().map(|(kind, _)| *kind).filter(|kind| !released.contains(kind));
+    assert_eq!(Vec::from_iter(unknown), CHECKED);
 }
 
 #[test]
