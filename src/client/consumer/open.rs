@@ -186,6 +186,13 @@ fn begin_new(
     if let ReadFrom::At(StartAt::Offset(offset)) = from {
         cluster.check_offset(offset, Reader::Filter(filter.text()))?;
     }
+    // A node's own end of the log can lack events that are acknowledged.
+    let from = match from {
+        ReadFrom::At(StartAt::Latest) => {
+            ReadFrom::At(StartAt::Offset(cluster.last_offset()?.unwrap_or(0) + 1))
+        }
+        other => other,
+    };
     let subscriber = cluster.open_start(filter, from)?.into_subscriber();
     let position = Offset(subscriber.position().offset);
     let passing = subscriber.passing();

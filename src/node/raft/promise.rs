@@ -43,6 +43,23 @@ impl Raft {
         Some(Message::Promise { term, index })
     }
 
+    /// As leader: followers may have committed the log up to here.
+    pub const fn promised_index(&self) -> LogIndex {
+        self.promised
+    }
+
+    /// Whether `peer` can't know of a commit yet, because it has got a promise in place of the notice, and has not stored the entry.
+    pub fn lacks_notice(&self, peer: NodeId) -> bool {
+        self.progress(peer).is_some_and(|it| it.stable().max(it.commit_sent()) < self.commit.min(it.promised))
+    }
+
+    /// The peer gets the notices that its promises have replaced.
+    pub fn send_notice(&mut self, peer: NodeId) {
+        if let Some(progress) = self.leading.as_mut().and_then(|leading| leading.peer_mut(peer)) {
+            progress.promised = LogIndex::ZERO;
+        }
+    }
+
     pub(super) fn on_promise(&mut self, from: NodeId, term: Term, index: LogIndex) {
         if term == self.term() && self.leader == Some(from) {
             self.promised = self.promised.max(index);

@@ -33,6 +33,10 @@ impl Asker {
         self.epoch == producer.epoch
             && self.limited.as_ref().is_none_or(|client| client.may_use(producer.name))
     }
+
+    fn may_call(&self, service: &str) -> bool {
+        self.limited.as_ref().is_none_or(|client| client.may_read(service))
+    }
 }
 
 #[derive(Default)]
@@ -64,8 +68,9 @@ impl Answers {
         self.askers.is_empty()
     }
 
-    /// Answers the events of an entry that this follower has just applied. `can_reply`: its service answers calls as the leader's does.
-    pub fn send(&self, entry: &Entry, can_reply: bool, cx: &mut Context) {
+    /// Answers the events of an entry that this follower has just applied. `service` is the name of its service, if that replies as
+    /// the leader's does.
+    pub fn send(&self, entry: &Entry, service: Option<&str>, cx: &mut Context) {
         assert!(entry.index() <= cx.raft.commit_index(), "only committed events are answered");
         let Ok(events) = entry.events() else { return };
         if entry.header().event_count > EVENTS_MAX || !cx.reply_backlog.is_empty() {
@@ -74,7 +79,8 @@ impl Answers {
         for (slot, producer) in (0..).zip(events.producers().iter()) {
             let first = (producer.id, ConnectionId { slot: 0, generation: 0 });
             let askers = self.askers.range(first..).take_while(|((id, _), _)| *id == producer.id);
-            for ((_, connection), _) in askers.filter(|(_, asker)| asker.may_get(&producer)) {
+            for ((_, connection), asker) in askers.filter(|(_, asker)| asker.may_get(&producer)) {
+                let can_reply = service.is_some_and(|name| asker.may_call(name));
                 answer_events(*connection, &events, slot, producer.id, can_reply, cx);
             }
         }

@@ -16,9 +16,10 @@ use tercet_core::protocol::client::{
     ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, PublishErrorCode, RequestErrorCode,
     ServerMessage, StatusReply,
 };
-use tercet_core::protocol::frame::{Frame, Protocol};
+use tercet_core::protocol::frame::{Frame, FrameHeader, Protocol};
 
 use super::context::Refusal;
+use super::held_reads::{HeldRead, HeldReads, reads_applied_state};
 use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
 use crate::agent::connections::access::LimitedClient;
@@ -35,12 +36,16 @@ const fn is_allowed_on_copy(message: &ClientMessage<'_>) -> bool {
     )
 }
 
+fn decode_checked(protocol: Protocol, header: FrameHeader, payload: &[u8]) -> ClientMessage<'_> {
+    protocol.decode_request(Frame { header, payload }).expect("the dispatcher has decoded this frame")
+}
+
 impl Batcher {
     /// Takes publishers' requests while there is capacity. The others wait in the ring (rule 4). Requests of control
     /// connections never wait for capacity: a node with a full disk still answers `status`.
     pub(super) fn take_requests(&mut self) -> usize {
         let limit = self.cx.settings.limits.requests_limit;
-        let mut work = 0;
+        let mut work = self.answer_held_reads();
         while work < limit && self.cx.reply_backlog.is_empty() {
             let Some(request) = self.cx.rings.control_from_dispatcher.pop() else { break };
             work += 1;
@@ -52,6 +57,21 @@ impl Batcher {
         }
         while work < limit && self.take_publishers_request() {
             work += 1;
+        }
+        work
+    }
+
+    fn answer_held_reads(&mut self) -> usize {
+        let mut work = 0;
+        while let Some(read) = self.held_reads.take_due(&self.cx) {
+            work += 1;
+            match read {
+                HeldRead::Message { reply_to, limited, protocol, header, payload } => {
+                    let message = decode_checked(protocol, header, &payload);
+                    self.take_message(reply_to.connection, limited, protocol, message);
+                }
+                HeldRead::TopicSearch => self.search_for_topic_change(),
+            }
         }
         work
     }
@@ -97,13 +117,14 @@ impl Batcher {
                 self.publishing.note_closed_publisher(connection);
             }
             BatcherRequest::Message { connection, limited, protocol, header, payload } => {
-                let message = protocol.decode_request(Frame { header, payload: &payload });
-                self.take_message(
-                    connection,
-                    limited,
-                    protocol,
-                    message.expect("the dispatcher has decoded this frame"),
-                );
+                let message = decode_checked(protocol, header, &payload);
+                if reads_applied_state(&message) && HeldReads::is_needed(&self.cx) {
+                    let reply_to = ReplyTo { connection, request_id: message.request_id() };
+                    let read = HeldRead::Message { reply_to, limited, protocol, header, payload };
+                    self.held_reads.add(read, &mut self.cx);
+                } else {
+                    self.take_message(connection, limited, protocol, message);
+                }
             }
         }
     }
@@ -131,15 +152,17 @@ impl Batcher {
                     text,
                 );
             }
-            ClientMessage::ListProducers { request_id, .. }
-            | ClientMessage::DescribeConsumers { request_id, .. }
-            | ClientMessage::FindWaiting { request_id, .. }
-            | ClientMessage::GetBinding { request_id, .. }
-            | ClientMessage::ListIds { request_id }
-                if self.cx.raft.is_leader() && !self.cx.has_applied_own_term() =>
+            message
+                if reads_applied_state(&message)
+                    && self.cx.raft.is_leader()
+                    && !self.cx.has_applied_own_term() =>
             {
                 let text = "the new leader has not committed an entry yet";
-                self.cx.refuse(ReplyTo { connection, request_id }, RequestErrorCode::NotReady, text);
+                self.cx.refuse(
+                    ReplyTo { connection, request_id: message.request_id() },
+                    RequestErrorCode::NotReady,
+                    text,
+                );
             }
             ClientMessage::AskArchive { request_id, question } => {
                 self.ask_archive(ReplyTo { connection, request_id }, question, limited);
@@ -168,7 +191,11 @@ impl Batcher {
             }
             ClientMessage::OpenConsumer { name, opening, .. } => {
                 publishing.take_opening(to, name, opening, cx);
-                self.search_for_topic_change();
+                if HeldReads::is_needed(cx) {
+                    self.held_reads.add(HeldRead::TopicSearch, cx);
+                } else {
+                    self.search_for_topic_change();
+                }
             }
             ClientMessage::UseProducer { name } => publishing.note_publisher(connection, name),
             ClientMessage::DeleteProducer { name, .. } => publishing.delete_producer(to, name, cx),

@@ -78,6 +78,20 @@ fn promise_ends_with_its_term() {
 }
 
 #[test]
+fn slow_follower_gets_the_notice_after_all() {
+    let mut raft = leader(members(3, &[]));
+    while let Some(plan) = raft.next_send(n(2)) {
+        raft.sent(n(2), plan.last.max(plan.prev.index), 0);
+    }
+    raft.log_stable(0, i(2));
+    raft.take_promise(n(2)).unwrap();
+    raft.step(n(3), accepted(1, 2, 2));
+    assert!(raft.lacks_notice(n(2)) && raft.next_send(n(2)).is_none());
+    raft.send_notice(n(2));
+    assert_eq!(raft.next_send(n(2)).map(|plan| plan.commit), Some(i(2)));
+}
+
+#[test]
 fn read_waits_for_the_highest_promise() {
     let mut raft = leader(members(3, &[]));
     raft.log_stable(0, i(2));

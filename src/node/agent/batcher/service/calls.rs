@@ -13,10 +13,10 @@ use crate::agent::batcher::context::Refusal;
 use crate::agent::batcher::peers::Peer;
 
 impl Services {
-    /// Whether this follower's replies are those of the leader. With another version, they could contradict the outputs in the log.
-    pub fn replies_like(&self, leader: &Peer) -> bool {
-        self.report.condition == ServiceCondition::Running
-            && self.local.as_ref().is_some_and(|local| leader.service_version == Some(local.version_checksum))
+    /// The name of this follower's service, if it has the leader's version. Otherwise its replies could contradict the outputs in the log.
+    pub fn find_replying(&self, leader: &Peer) -> Option<&str> {
+        let local = self.local.as_ref().filter(|_| self.report.condition == ServiceCondition::Running)?;
+        (leader.service_version == Some(local.version_checksum)).then_some(&local.name)
     }
 
     pub fn obstacle_to_calls(&mut self, name: &str, view: &View<'_>) -> Option<Refusal<PublishErrorCode>> {
