@@ -106,7 +106,7 @@ def describe_origins(describe: Callable[[Series], str]) -> str:
 def describe_build() -> Iterator[str]:
     if any(Series(name).build == "PGO" for name in QUOTED_SERIES):
         yield (
-            "\nTercet was built with profile-guided optimization (PGO), as its packages are. "
+            "\nTercet's packages are built with profile-guided optimization (PGO), and most figures are from such a build. "
             "`cargo build --release` makes no such build. "
             "To make one, run `rustup component add llvm-tools` and `tools/packages/build-pgo`."
         )
