@@ -7,7 +7,7 @@
 #
 # docs/playbooks/monitor.md shows the job for Kubernetes.
 #
-# Restarts of one node after the other cause no alert. `tercet-lab monitor --alerts` tests each rule.
+# Restarts of one node after the other cause no alert. `tercet-lab monitor --alerts` and tools/lab/tests/alerts.yaml test the rules.
 groups:
   - name: tercet
     rules:
@@ -19,6 +19,15 @@ groups:
         annotations:
           summary: The cluster has no leader and accepts no events, or Prometheus finds no job `tercet`
           playbook: docs/playbooks/no-leader.md
+
+      - alert: TercetSeveralLeaders
+        # A replaced leader may not know for a moment that it is replaced.
+        expr: sum by (job) (tercet_is_leader) > 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Several nodes lead, so they form separate clusters; `tercet status` says what to do
+          playbook: docs/playbooks/node-lost-its-disk.md
 
       - alert: TercetNodeDown
         expr: up{job="tercet"} == 0
@@ -51,6 +60,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The certificate of {{ $labels.instance }} should have been renewed at {{ $value | humanizeTimestamp }}"
+          playbook: docs/playbooks/certificates.md
+
+      - alert: TercetNoCertificates
+        # A node that is scraped on a loopback address is taken for a local test. A starting node reports no certificate yet.
+        expr: tercet_certificate_end_time_seconds{instance!~"localhost:.*|127\\..*"} == 0 and tercet_ready == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has no certificates, so anyone who reaches it can read and change everything"
           playbook: docs/playbooks/certificates.md
 
       - alert: TercetNodesCannotConnect
@@ -108,7 +126,7 @@ groups:
           playbook: docs/playbooks/wrong-clock.md
 
       - alert: TercetTooManyClients
-        expr: tercet_clients >= 0.9 * tercet_clients_max or increase(tercet_refused_connections_total{reason="too_many"}[5m]) > 0
+        expr: tercet_clients >= 0.8 * (tercet_clients_max > 0) or increase(tercet_refused_connections_total{reason="too_many"}[5m]) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -140,12 +158,82 @@ groups:
           playbook: docs/playbooks/dead-letters.md
 
       - alert: TercetServiceNotWorking
-        # It is behind, lacks its state, has stopped, or its name is refused.
-        expr: tercet_service_condition >= 5
+        # The service is behind, lacks its state, or has stopped.
+        expr: 5 <= tercet_service_condition <= 7
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "The service on {{ $labels.instance }} does not work; `tercet status` says why"
+          playbook: docs/playbooks/service-does-not-work.md
+
+      - alert: TercetServiceCannotBegin
+        # The service waits until the cluster has stored its name, or its name is refused.
+        expr: tercet_service_condition == 1 or tercet_service_condition == 8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The service on {{ $labels.instance }} can't begin; `tercet status` says why"
+          playbook: docs/playbooks/service-does-not-work.md
+
+      - alert: TercetServiceMissing
+        # A starting node reports no service yet.
+        expr: >-
+          tercet_service_condition == 0 and tercet_ready == 1
+          and on (job) (tercet_service_condition > 0 or tercet_service_saved_bytes > 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} doesn't run the cluster's service"
+          playbook: docs/playbooks/service-does-not-work.md
+
+      - alert: TercetServiceStatesDiffer
+        expr: count by (job) (tercet_service_agreement == 3)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: No majority has the same state of the service, so no snapshot counts and the log grows
+          playbook: docs/playbooks/service-does-not-work.md
+
+      - alert: TercetServiceOutvoted
+        # The first metric stays 1 for ten minutes, even if the node loads the majority's state at once.
+        expr: tercet_service_outvoted == 1 or tercet_service_condition == 9
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The service on {{ $labels.instance }} was outvoted: a majority had another state"
+          playbook: docs/playbooks/service-does-not-work.md
+
+      - alert: TercetServiceSnapshotOverdue
+        # No metric shows a failed or long snapshot, so this rule looks for a log that grows without a new snapshot.
+        # A snapshot is due after 4 to 16 times the size of the last one, and at least 64 MiB. The rule allows 20 times, plus 128 MiB.
+        # The window of a day is for clusters with little load.
+        expr: >-
+          count by (job) (3 <= tercet_service_condition <= 5 and (
+          (increase(tercet_committed_bytes_total[1h]) > 20 * tercet_service_saved_bytes + 134217728
+          and changes(tercet_service_saved_offset[1h]) == 0)
+          or (increase(tercet_committed_bytes_total[1d]) > 20 * tercet_service_saved_bytes + 134217728
+          and changes(tercet_service_saved_offset[1d]) == 0)))
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A snapshot of the service is overdue, because `save` fails or takes long; `tercet status` says where
+          playbook: docs/playbooks/service-does-not-work.md
+
+      - alert: TercetServiceOutputsWait
+        # The service pauses while too many of its outputs wait for the leader.
+        expr: tercet_service_condition == 4
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The service on {{ $labels.instance }} is paused until the leader has written its outputs"
+          playbook: docs/playbooks/service-does-not-work.md
+
+      - alert: TercetServiceSlow
+        expr: tercet_service_slowest_entry_seconds > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The service on {{ $labels.instance }} needs up to {{ $value | humanizeDuration }} for one log entry"
           playbook: docs/playbooks/service-does-not-work.md
 
       - alert: TercetIdsAlmostFull

@@ -14,6 +14,7 @@ use tercet_core::base::units::{counted, days_text};
 use tercet_core::entry::{ArchivedTopic, FOREVER_NS, KeepRule, Span};
 use tercet_core::protocol::client::NodeRole;
 
+use super::alerts::Alert;
 use super::{Finding, finding};
 use crate::erase::TRIM_ADVICE;
 
@@ -150,6 +151,7 @@ pub(super) fn check_archive(status: &NodeStatus) -> Option<Finding> {
             format!("the archive lacks {}", counted(missing, "offset", "offsets")),
             advice,
             "archive-has-gaps.md",
+            Alert::ArchiveHasGaps,
         )
     })
 }
@@ -163,6 +165,7 @@ pub(super) fn check_erasures(status: &NodeStatus) -> Option<Finding> {
             "the bytes of erased events stay",
             format!("The log is never trimmed; {TRIM_ADVICE}"),
             "erased-bytes-stay.md",
+            Alert::NoMetric,
         )
     })
 }
@@ -177,6 +180,6 @@ pub(super) fn check_restore_rule(status: &NodeStatus) -> Option<Finding> {
         let advice = format!(
             "Repeat the rules that were set after the backup. Then `tercet topic keep '*' {option}` shows what the old rules would delete"
         );
-        finding("since the restore, the rule '*' keeps all topics for ever", advice, "back-up-and-restore.md")
+        finding("since the restore, the rule '*' keeps all topics for ever", advice, "back-up-and-restore.md", Alert::NoMetric)
     })
 }

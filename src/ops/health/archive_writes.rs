@@ -6,6 +6,7 @@
 use tercet_client::NodeStatus;
 use tercet_core::protocol::client::NodeRole;
 
+use super::alerts::Alert;
 use super::standbys::is_standby;
 use super::{Finding, finding};
 
@@ -36,5 +37,7 @@ pub(super) fn check_archive_writes(
         "The other nodes keep the events, and this node copies them when it can write again"
     };
     let advice = format!("{cause}. {effect}");
-    is_failing(status).then(|| finding("the archive can't be written", advice, "archive-has-gaps.md"))
+    is_failing(status).then(|| {
+        finding("the archive can't be written", advice, "archive-has-gaps.md", Alert::ArchiveHasGaps)
+    })
 }

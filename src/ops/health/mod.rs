@@ -2,6 +2,7 @@
 //!
 //! This module only asks the nodes, and changes nothing in the cluster.
 
+pub mod alerts;
 pub mod archive;
 mod archive_writes;
 pub mod consumers;
@@ -22,6 +23,8 @@ use tercet_client::{Error, NodeStatus};
 use tercet_core::base::ids::Offset;
 use tercet_core::entry::Span;
 
+use self::alerts::Alert;
+
 /// A server and its answer.
 pub type Row = (String, Result<NodeStatus, Error>);
 
@@ -32,10 +35,17 @@ pub struct Finding {
     pub advice: String,
     /// A file in `docs/playbooks`.
     pub playbook: &'static str,
+    /// The alert that fires if the problem lasts. If no metric shows the problem itself, this is the alert for its effect.
+    pub alert: Alert,
 }
 
-pub fn finding(note: impl Into<String>, advice: impl Into<String>, playbook: &'static str) -> Finding {
-    Finding { note: note.into(), advice: advice.into(), playbook }
+pub fn finding(
+    note: impl Into<String>,
+    advice: impl Into<String>,
+    playbook: &'static str,
+    alert: Alert,
+) -> Finding {
+    Finding { note: note.into(), advice: advice.into(), playbook, alert }
 }
 
 /// The node's events after this offset. Only the offsets of the newest jump are left out, because the status has no other jump.

@@ -9,6 +9,7 @@ use tercet_core::base::status::{StatusText, TextKind};
 use tercet_core::base::tls::ClientRefusal;
 use tercet_core::base::units::age_text;
 
+use super::alerts::Alert;
 use super::{Finding, finding};
 
 /// Reports missing or expiring certificates, invalid files, and a node that accepts connections without TLS.
@@ -17,11 +18,11 @@ pub(super) fn check_security(status: &NodeStatus) -> Vec<Finding> {
     let mut found = Vec::new();
     if status.metrics.is_open_to_all {
         let advice = "Anyone who reaches this node can read and change everything. Create certificates with `tercet certs`";
-        found.push(finding("no certificates", advice, page));
+        found.push(finding("no certificates", advice, page, Alert::NoCertificates));
     }
     if let Some(problem) = status.find_text(TextKind::SecurityProblem) {
         let advice = format!("The old content stays in force. Reason: {problem}");
-        found.push(finding("a file of [security] is invalid", advice, page));
+        found.push(finding("a file of [security] is invalid", advice, page, Alert::NoMetric));
     }
     if status.metrics.allows_plaintext {
         let last = |kind| {
@@ -37,7 +38,7 @@ pub(super) fn check_security(status: &NodeStatus) -> Vec<Finding> {
         let advice = format!(
             "Last client without TLS: {client}. Last node without TLS: {peer}. When no new ones appear, remove allow_plaintext"
         );
-        found.push(finding("accepts connections without TLS", advice, page));
+        found.push(finding("accepts connections without TLS", advice, page, Alert::NoMetric));
     }
     found.extend(check_certificate(status));
     found
@@ -49,7 +50,12 @@ fn check_certificate(status: &NodeStatus) -> Option<Finding> {
     if let Some(refusal) = ClientRefusal::from_code(status.metrics.client_refusal) {
         let has_no_clients = refusal == ClientRefusal::NoClients;
         let advice = if has_no_clients { "Add them, on all nodes" } else { renew };
-        return Some(finding(format!("refuses new clients: {refusal}"), advice, page));
+        return Some(finding(
+            format!("refuses new clients: {refusal}"),
+            advice,
+            page,
+            Alert::NodeRefusesClients,
+        ));
     }
     let time = |unix_seconds| match unix_seconds {
         0 => None,
@@ -63,6 +69,6 @@ fn check_certificate(status: &NodeStatus) -> Option<Finding> {
             Ok(left) => format!("its certificate expires in {}", age_text(left)),
             Err(_) => "its certificate has expired".to_owned(),
         };
-        finding(note, renew, page)
+        finding(note, renew, page, Alert::CertificateExpires)
     })
 }

@@ -12,6 +12,7 @@ use tercet_core::base::status::TextKind;
 use tercet_core::base::text::shown;
 use tercet_core::base::units::{counted, duration_text, size_text};
 
+use super::alerts::Alert;
 use super::{Finding, Row, finding};
 use crate::health::Unhealthy;
 
@@ -96,17 +97,28 @@ const SAME_PROGRAM: &str = "Run the same deterministic program on all nodes";
 fn check_agreement(status: &NodeStatus) -> Option<Finding> {
     if status.metrics.service_was_outvoted {
         let advice = format!("It has loaded the majority's state. {SAME_PROGRAM}");
-        return Some(finding("the service was outvoted in the last ten minutes", advice, PAGE));
+        return Some(finding(
+            "the service was outvoted in the last ten minutes",
+            advice,
+            PAGE,
+            Alert::ServiceOutvoted,
+        ));
     }
     let advice = "No snapshot counts, so the log grows. Start all nodes, or choose a state with `tercet service snapshot --trust`";
-    (agreement_of(status) == Agreement::Split)
-        .then(|| finding("no majority has the same state of the service", advice, PAGE))
+    (agreement_of(status) == Agreement::Split).then(|| {
+        finding("no majority has the same state of the service", advice, PAGE, Alert::ServiceStatesDiffer)
+    })
 }
 
 fn check_save(status: &NodeStatus) -> Option<Finding> {
     if let Some(time) = long_time(status.metrics.service_saving_ms) {
         let advice = "The state is large, or `save` hangs. Meanwhile no other node saves, and the log grows";
-        return Some(finding(format!("has been saving the service's state for {time}"), advice, PAGE));
+        return Some(finding(
+            format!("has been saving the service's state for {time}"),
+            advice,
+            PAGE,
+            Alert::ServiceSnapshotOverdue,
+        ));
     }
     check_failed_save(status)
 }
@@ -117,7 +129,9 @@ fn check_failed_save(status: &NodeStatus) -> Option<Finding> {
         condition_of(status),
         ServiceCondition::Loading | ServiceCondition::Running | ServiceCondition::Paused
     );
-    reason_of(status).filter(|_| runs).map(|reason| finding("the service can't save its state", reason, PAGE))
+    reason_of(status).filter(|_| runs).map(|reason| {
+        finding("the service can't save its state", reason, PAGE, Alert::ServiceSnapshotOverdue)
+    })
 }
 
 fn check_space(status: &NodeStatus) -> Option<Finding> {
@@ -127,7 +141,7 @@ fn check_space(status: &NodeStatus) -> Option<Finding> {
     (status.metrics.disk_size_bytes > 0 && free < state.saturating_mul(FREE_STATES_MIN)).then(|| {
         let note = format!("little space for the service's state of {} MiB: {} MiB left", state >> 20, free >> 20);
         let advice = "The log is trimmed only after the next save. Enlarge the disk, or stop the publishers until the service has saved";
-        finding(note, advice, "disk-full.md")
+        finding(note, advice, "disk-full.md", Alert::NoSpaceForServiceState)
     })
 }
 
@@ -137,46 +151,66 @@ fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
     let in_log = || reason().unwrap_or_else(|| "The log of the node has the reason".to_owned());
     let behind = super::count_events_after(status, status.metrics.service_offset);
     let has_service = |other: &&NodeStatus| condition_of(other) != ServiceCondition::None;
-    let (note, advice) = match condition_of(status) {
-        ServiceCondition::Stopped if status.metrics.service_has_later_state => (
-            "the service has stopped; a later state is saved".to_owned(),
-            format!("A restart tries that state. {}", in_log()),
-        ),
-        ServiceCondition::Stopped => ("the service has stopped".to_owned(), in_log()),
-        ServiceCondition::Refused => ("the service can't begin".to_owned(), in_log()),
-        // Waiting until the cluster has stored the service's name is normal. It is a problem only if the node gives a reason.
-        ServiceCondition::Waiting => ("the service can't begin".to_owned(), reason()?),
-        ServiceCondition::Behind if behind == 0 => {
-            ("the service is busy".to_owned(), "A query or `save` takes long, or hangs".to_owned())
+    let found = match condition_of(status) {
+        ServiceCondition::Stopped if status.metrics.service_has_later_state => {
+            let advice = format!("A restart tries that state. {}", in_log());
+            finding("the service has stopped; a later state is saved", advice, PAGE, Alert::ServiceNotWorking)
         }
-        ServiceCondition::Behind => (
-            format!("the service is {} behind", counted(behind, "event", "events")),
-            "It catches up after a start, is too slow, or hangs".to_owned(),
-        ),
-        ServiceCondition::LacksState => (
-            "the log lacks the state of the service".to_owned(),
-            "It continues when the service of another node has saved the next one".to_owned(),
-        ),
-        ServiceCondition::Outvoted => (
-            "the service was outvoted: a majority has another state".to_owned(),
-            format!("It continues with their next snapshot. {SAME_PROGRAM}"),
-        ),
+        ServiceCondition::Stopped => {
+            finding("the service has stopped", in_log(), PAGE, Alert::ServiceNotWorking)
+        }
+        ServiceCondition::Refused => {
+            finding("the service can't begin", in_log(), PAGE, Alert::ServiceCannotBegin)
+        }
+        // Waiting until the cluster has stored the service's name is normal. It is a problem only if the node gives a reason.
+        ServiceCondition::Waiting => {
+            finding("the service can't begin", reason()?, PAGE, Alert::ServiceCannotBegin)
+        }
+        ServiceCondition::Behind if behind == 0 => {
+            let advice = "A query or `save` takes long, or hangs";
+            finding("the service is busy", advice, PAGE, Alert::ServiceNotWorking)
+        }
+        ServiceCondition::Behind => {
+            let note = format!("the service is {} behind", counted(behind, "event", "events"));
+            finding(
+                note,
+                "It catches up after a start, is too slow, or hangs",
+                PAGE,
+                Alert::ServiceNotWorking,
+            )
+        }
+        ServiceCondition::LacksState => {
+            let advice = "It continues when the service of another node has saved the next one";
+            finding("the log lacks the state of the service", advice, PAGE, Alert::ServiceNotWorking)
+        }
+        ServiceCondition::Outvoted => {
+            let note = "the service was outvoted: a majority has another state";
+            let advice = format!("It continues with their next snapshot. {SAME_PROGRAM}");
+            finding(note, advice, PAGE, Alert::ServiceOutvoted)
+        }
         // The node knows no stored state of a service, so it needs to run none.
         ServiceCondition::None if status.metrics.service_saved_at == 0 => return None,
         ServiceCondition::None if all.iter().any(has_service) => {
-            ("it runs no service, but others do".to_owned(), "Run the same program on all nodes".to_owned())
+            let advice = "Run the same program on all nodes";
+            finding("it runs no service, but others do", advice, PAGE, Alert::ServiceMissing)
         }
-        ServiceCondition::None => (
-            "it doesn't run the cluster's service".to_owned(),
-            "The log is kept for the service. Run it again, or use `tercet consumer delete`".to_owned(),
-        ),
+        ServiceCondition::None => {
+            let advice = "The log is kept for the service. Run it again, or use `tercet consumer delete`";
+            finding("it doesn't run the cluster's service", advice, PAGE, Alert::ServiceMissing)
+        }
         // The service works, so `?` returns no finding unless its outputs have waited long.
-        ServiceCondition::Loading | ServiceCondition::Running | ServiceCondition::Paused => (
-            format!("outputs of the service have waited for {}", long_time(status.metrics.service_outputs_waiting_ms)?),
-            "Only the leader writes them. Check that it can write, and that its service runs the same program".to_owned(),
-        ),
+        ServiceCondition::Loading | ServiceCondition::Running | ServiceCondition::Paused => {
+            let time = long_time(status.metrics.service_outputs_waiting_ms)?;
+            let advice = "Only the leader writes them. Check that it can write, and that its service runs the same program";
+            finding(
+                format!("outputs of the service have waited for {time}"),
+                advice,
+                PAGE,
+                Alert::ServiceOutputsWait,
+            )
+        }
     };
-    Some(finding(note, advice, PAGE))
+    Some(found)
 }
 
 /// For example `service 'ledger' on node 1: running, has applied offset 40, saved at offset 31 (2KiB)`.

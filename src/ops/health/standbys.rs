@@ -10,6 +10,7 @@ use tercet_client::{NodeStatus, StandbyProgress};
 use tercet_core::base::units::{age_text, counted};
 use tercet_core::protocol::client::NodeRole;
 
+use super::alerts::Alert;
 use super::{Finding, Row, finding};
 
 const PAGE: &str = "second-site.md";
@@ -48,18 +49,23 @@ pub(super) fn check_standbys(leader: &NodeStatus, has_silent_row: impl Fn(u16) -
                 leader.node_id,
                 if lacks_deleted_events { PASSED } else { "" }
             );
-            (!has_silent_row(node))
-                .then(|| finding(format!("no connection to standby node {node}"), advice, PAGE))
+            (!has_silent_row(node)).then(|| {
+                finding(format!("no connection to standby node {node}"), advice, PAGE, Alert::StandbyBehind)
+            })
         }
-        Some(progress) if !progress.can_be_restored => {
-            Some(finding(format!("standby node {node} cannot be restored now"), UNRESTORABLE, PAGE))
-        }
+        Some(progress) if !progress.can_be_restored => Some(finding(
+            format!("standby node {node} cannot be restored now"),
+            UNRESTORABLE,
+            PAGE,
+            Alert::StandbyBehind,
+        )),
         Some(progress) if progress.time_behind > BEHIND_MAX => {
             let advice = "It catches up by itself, unless its disk or its line is too slow";
             Some(finding(
                 format!("standby node {node} is over {} behind", age_text(BEHIND_MAX)),
                 advice,
                 PAGE,
+                Alert::StandbyBehind,
             ))
         }
         // The node is healthy, or is connected and has not reported its progress yet.
@@ -77,12 +83,17 @@ const UNRESTORABLE: &str =
 /// Finds a problem in a standby node's own status, for the case that no leader has answered.
 pub(super) fn check_without_leader(status: &NodeStatus) -> Option<Finding> {
     if status.metrics.is_unrestorable {
-        return Some(finding("this standby node cannot be restored now", UNRESTORABLE, PAGE));
+        return Some(finding(
+            "this standby node cannot be restored now",
+            UNRESTORABLE,
+            PAGE,
+            Alert::StandbyBehind,
+        ));
     }
     let advice = "Either its line is broken, or the first site has no leader, or it refuses this node; the log of this node says why. Find \
          out which before you take over";
     (is_standby(status) && status.leader_id.is_none())
-        .then(|| finding("this standby node has no leader", advice, PAGE))
+        .then(|| finding("this standby node has no leader", advice, PAGE, Alert::StandbyBehind))
 }
 
 /// The leader with the highest term, because a replaced leader may not know yet that it is replaced.

@@ -14,6 +14,7 @@ use tercet_core::base::status::TextKind;
 use tercet_core::base::units::{age_text, counted, size_text};
 use tercet_core::protocol::client::NodeRole;
 
+use super::alerts::Alert;
 use super::service::FREE_STATES_MIN;
 use super::{ANSWER_TIMEOUT, Finding, Row, finding};
 use crate::health::Unhealthy;
@@ -118,7 +119,12 @@ fn check_limit(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
     // The range begins at 1, because zero means that the node reports no limit.
     (status.role != NodeRole::Leader && (1..=bytes).contains(&limit) && !is_shared).then(|| {
         let note = format!("tables.bytes_max is {} here, but the tables are larger", size_text(limit));
-        finding(note, "As the leader, this node would refuse puts. Set the same value on all nodes", PAGE)
+        finding(
+            note,
+            "As the leader, this node would refuse puts. Set the same value on all nodes",
+            PAGE,
+            Alert::TablesAlmostFull,
+        )
     })
 }
 
@@ -131,7 +137,7 @@ fn check_size(status: &NodeStatus) -> Option<Finding> {
         FULL_PERCENT..100 => format!("the tables have {percent} % of tables.bytes_max"),
         100.. => "the tables are full, so puts that add bytes are refused".to_owned(),
     };
-    Some(finding(note, "Delete rows, or raise tables.bytes_max on all nodes", PAGE))
+    Some(finding(note, "Delete rows, or raise tables.bytes_max on all nodes", PAGE, Alert::TablesAlmostFull))
 }
 
 fn check_timers(status: &NodeStatus) -> Option<Finding> {
@@ -139,7 +145,12 @@ fn check_timers(status: &NodeStatus) -> Option<Finding> {
     (late >= LATE_MIN).then(|| {
         let advice =
             "Check the clocks, the tables and the disks of the nodes, or spread the timers over more time";
-        finding(format!("timers are {} late", age_text(late)), advice, "timers-are-late.md")
+        finding(
+            format!("timers are {} late", age_text(late)),
+            advice,
+            "timers-are-late.md",
+            Alert::TimersLate,
+        )
     })
 }
 
@@ -153,6 +164,7 @@ fn check_space(status: &NodeStatus) -> Option<Finding> {
             note,
             "The log is trimmed only after the next save. Enlarge the disk, or delete rows",
             "disk-full.md",
+            Alert::NoSpaceForTables,
         )
     })
 }
@@ -174,9 +186,9 @@ fn check_work(status: &NodeStatus) -> Option<Finding> {
             reason.unwrap_or_else(|| "The log of the node has the reason".to_owned()),
         ),
         // In the other conditions, `?` returns no finding unless the node reports a problem.
-        _ => ("the tables can't be saved".to_owned(), reason?),
+        _ => return Some(finding("the tables can't be saved", reason?, PAGE, Alert::NoMetric)),
     };
-    Some(finding(note, advice, PAGE))
+    Some(finding(note, advice, PAGE, Alert::TablesNotWorking))
 }
 
 /// Fails unless each node could take puts as the leader.

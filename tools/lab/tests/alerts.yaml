@@ -236,3 +236,201 @@ tests:
             exp_annotations:
               summary: The archive of b lacks events of kept topics
               playbook: docs/playbooks/archive-has-gaps.md
+  - name: two nodes lead, first for a moment and then for long
+    interval: 15s
+    input_series:
+      - { series: 'tercet_is_leader{job="tercet", instance="a"}', values: 1x30 }
+      - { series: 'tercet_is_leader{job="tercet", instance="b"}', values: 1 1 0x9 1x18 }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: TercetSeveralLeaders, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: TercetSeveralLeaders
+        exp_alerts:
+          - exp_labels: { job: tercet, severity: critical }
+            exp_annotations:
+              summary: Several nodes lead, so they form separate clusters; `tercet status` says what to do
+              playbook: docs/playbooks/node-lost-its-disk.md
+  - name: a node has no certificates, and is neither local nor starting
+    interval: 1m
+    input_series:
+      - { series: 'tercet_certificate_end_time_seconds{job="tercet", instance="a"}', values: 0x20 }
+      - { series: 'tercet_ready{job="tercet", instance="a"}', values: 1x20 }
+      - { series: 'tercet_certificate_end_time_seconds{job="tercet", instance="b"}', values: 9000x20 }
+      - { series: 'tercet_ready{job="tercet", instance="b"}', values: 1x20 }
+      - { series: 'tercet_certificate_end_time_seconds{job="tercet", instance="c"}', values: 0x20 }
+      - { series: 'tercet_ready{job="tercet", instance="c"}', values: 0x20 }
+      - { series: 'tercet_certificate_end_time_seconds{job="tercet", instance="127.0.0.1:9201"}', values: 0x20 }
+      - { series: 'tercet_ready{job="tercet", instance="127.0.0.1:9201"}', values: 1x20 }
+    alert_rule_test:
+      - { eval_time: 14m, alertname: TercetNoCertificates, exp_alerts: [] }
+      - eval_time: 16m
+        alertname: TercetNoCertificates
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: a, severity: warning }
+            exp_annotations:
+              summary: a has no certificates, so anyone who reaches it can read and change everything
+              playbook: docs/playbooks/certificates.md
+  - name: one node has 80 % of its clients, and another one is starting
+    interval: 15s
+    input_series:
+      - { series: 'tercet_clients{job="tercet", instance="a"}', values: 80x8 }
+      - { series: 'tercet_clients_max{job="tercet", instance="a"}', values: 100x8 }
+      - { series: 'tercet_clients{job="tercet", instance="b"}', values: 0x8 }
+      - { series: 'tercet_clients_max{job="tercet", instance="b"}', values: 0x8 }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: TercetTooManyClients
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: a, severity: warning }
+            exp_annotations:
+              summary: a refuses client connections, or soon does
+              playbook: docs/playbooks/too-many-clients.md
+  - name: one service waits briefly, one waits for long, and one is refused
+    interval: 15s
+    input_series:
+      - { series: 'tercet_service_condition{job="tercet", instance="a"}', values: 1x2 3x12 }
+      - { series: 'tercet_service_condition{job="tercet", instance="b"}', values: 1x15 }
+      - { series: 'tercet_service_condition{job="tercet", instance="c"}', values: 8x15 }
+    alert_rule_test:
+      - { eval_time: 45s, alertname: TercetServiceCannotBegin, exp_alerts: [] }
+      - eval_time: 1m15s
+        alertname: TercetServiceCannotBegin
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: b, severity: warning }
+            exp_annotations:
+              summary: The service on b can't begin; `tercet status` says why
+              playbook: docs/playbooks/service-does-not-work.md
+          - exp_labels: { job: tercet, instance: c, severity: warning }
+            exp_annotations:
+              summary: The service on c can't begin; `tercet status` says why
+              playbook: docs/playbooks/service-does-not-work.md
+      - { eval_time: 3m, alertname: TercetServiceNotWorking, exp_alerts: [] }
+  - name: a node runs no service, first like all others and then alone
+    interval: 1m
+    input_series:
+      - { series: 'tercet_service_condition{job="tercet", instance="a"}', values: 0x20 }
+      - { series: 'tercet_ready{job="tercet", instance="a"}', values: 1x20 }
+      - { series: 'tercet_service_condition{job="tercet", instance="b"}', values: 0x9 3x10 }
+      - { series: 'tercet_ready{job="tercet", instance="b"}', values: 1x20 }
+      - { series: 'tercet_service_condition{job="tercet", instance="c"}', values: 0x20 }
+      - { series: 'tercet_ready{job="tercet", instance="c"}', values: 0x20 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: TercetServiceMissing, exp_alerts: [] }
+      - eval_time: 16m
+        alertname: TercetServiceMissing
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: a, severity: warning }
+            exp_annotations:
+              summary: a doesn't run the cluster's service
+              playbook: docs/playbooks/service-does-not-work.md
+  - name: no node runs the service that has a snapshot
+    interval: 1m
+    input_series:
+      - { series: 'tercet_service_condition{job="tercet", instance="a"}', values: 0x6 }
+      - { series: 'tercet_ready{job="tercet", instance="a"}', values: 1x6 }
+      - { series: 'tercet_service_saved_bytes{job="tercet", instance="a"}', values: 100x6 }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: TercetServiceMissing
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: a, severity: warning }
+            exp_annotations:
+              summary: a doesn't run the cluster's service
+              playbook: docs/playbooks/service-does-not-work.md
+  - name: the states can't be compared, and then they differ
+    interval: 15s
+    input_series:
+      - { series: 'tercet_service_agreement{job="tercet", instance="a"}', values: 2x11 3x8 }
+      - { series: 'tercet_service_agreement{job="tercet", instance="b"}', values: 1x11 3x8 }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: TercetServiceStatesDiffer, exp_alerts: [] }
+      - eval_time: 4m
+        alertname: TercetServiceStatesDiffer
+        exp_alerts:
+          - exp_labels: { job: tercet, severity: critical }
+            exp_annotations:
+              summary: No majority has the same state of the service, so no snapshot counts and the log grows
+              playbook: docs/playbooks/service-does-not-work.md
+  - name: one outvoted service has loaded a snapshot, and another one still waits
+    interval: 15s
+    input_series:
+      - { series: 'tercet_service_outvoted{job="tercet", instance="a"}', values: 1x12 }
+      - { series: 'tercet_service_condition{job="tercet", instance="a"}', values: 9 3x11 }
+      - { series: 'tercet_service_outvoted{job="tercet", instance="b"}', values: 1x4 0x7 }
+      - { series: 'tercet_service_condition{job="tercet", instance="b"}', values: 9x12 }
+      - { series: 'tercet_service_outvoted{job="tercet", instance="c"}', values: 0x12 }
+      - { series: 'tercet_service_condition{job="tercet", instance="c"}', values: 3x12 }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: TercetServiceOutvoted
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: a, severity: warning }
+            exp_annotations:
+              summary: "The service on a was outvoted: a majority had another state"
+              playbook: docs/playbooks/service-does-not-work.md
+          - exp_labels: { job: tercet, instance: b, severity: warning }
+            exp_annotations:
+              summary: "The service on b was outvoted: a majority had another state"
+              playbook: docs/playbooks/service-does-not-work.md
+      - { eval_time: 3m, alertname: TercetServiceNotWorking, exp_alerts: [] }
+  - name: a busy service stops saving after two hours, and saves again later
+    interval: 5m
+    input_series:
+      - { series: 'tercet_service_condition{job="tercet", instance="a"}', values: 3x45 }
+      - { series: 'tercet_committed_bytes_total{job="tercet", instance="a"}', values: 0+50000000x45 }
+      - { series: 'tercet_service_saved_bytes{job="tercet", instance="a"}', values: 1000000x45 }
+      - { series: 'tercet_service_saved_offset{job="tercet", instance="a"}', values: 0+10x24 240x17 500x2 }
+    alert_rule_test:
+      - { eval_time: 2h, alertname: TercetServiceSnapshotOverdue, exp_alerts: [] }
+      - eval_time: 3h20m
+        alertname: TercetServiceSnapshotOverdue
+        exp_alerts:
+          - exp_labels: { job: tercet, severity: warning }
+            exp_annotations:
+              summary: A snapshot of the service is overdue, because `save` fails or takes long; `tercet status` says where
+              playbook: docs/playbooks/service-does-not-work.md
+      - { eval_time: 3h35m, alertname: TercetServiceSnapshotOverdue, exp_alerts: [] }
+  - name: a snapshot is overdue only after hours under little load
+    interval: 5m
+    input_series:
+      - { series: 'tercet_service_condition{job="tercet", instance="a"}', values: 3x45 }
+      - { series: 'tercet_committed_bytes_total{job="tercet", instance="a"}', values: 0+5000000x45 }
+      - { series: 'tercet_service_saved_bytes{job="tercet", instance="a"}', values: 1000000x45 }
+      - { series: 'tercet_service_saved_offset{job="tercet", instance="a"}', values: 10x45 }
+    alert_rule_test:
+      - { eval_time: 2h, alertname: TercetServiceSnapshotOverdue, exp_alerts: [] }
+      - eval_time: 3h
+        alertname: TercetServiceSnapshotOverdue
+        exp_alerts:
+          - exp_labels: { job: tercet, severity: warning }
+            exp_annotations:
+              summary: A snapshot of the service is overdue, because `save` fails or takes long; `tercet status` says where
+              playbook: docs/playbooks/service-does-not-work.md
+  - name: one service pauses briefly, and another one for long
+    interval: 1m
+    input_series:
+      - { series: 'tercet_service_condition{job="tercet", instance="a"}', values: 4x3 3x3 }
+      - { series: 'tercet_service_condition{job="tercet", instance="b"}', values: 4x7 }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: TercetServiceOutputsWait, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: TercetServiceOutputsWait
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: b, severity: warning }
+            exp_annotations:
+              summary: The service on b is paused until the leader has written its outputs
+              playbook: docs/playbooks/service-does-not-work.md
+  - name: one service is slow once, and another one all the time
+    interval: 1m
+    input_series:
+      - { series: 'tercet_service_slowest_entry_seconds{job="tercet", instance="a"}', values: 0.25 0.1x6 }
+      - { series: 'tercet_service_slowest_entry_seconds{job="tercet", instance="b"}', values: 0.25x7 }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: TercetServiceSlow, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: TercetServiceSlow
+        exp_alerts:
+          - exp_labels: { job: tercet, instance: b, severity: warning }
+            exp_annotations:
+              summary: The service on b needs up to 250ms for one log entry
+              playbook: docs/playbooks/service-does-not-work.md

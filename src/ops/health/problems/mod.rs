@@ -1,7 +1,8 @@
 //! Finds what is wrong with a cluster, in the answers of its nodes. `tercet status` and `tercet top` show it.
 //!
 //! A node alone can't see many problems: its settings or its log differ from those of the others, or a second process has its id.
-//! So the client compares the answers of all nodes. Each `check_` function looks for one kind of problem, and adds advice and a playbook.
+//! So the client compares the answers of all nodes. Each `check_` function looks for one kind of problem, and adds advice, a playbook
+//! and an alert.
 //!
 //! One cause should give one problem. So a node that is excluded from the cluster gets no other checks, and missing connections to a node
 //! that does not answer are left out. This file sends no requests, and keeps no state.
@@ -15,6 +16,7 @@ use tercet_core::base::units::{duration_text, show_ns, size_text};
 use tercet_core::entry::Durability;
 use tercet_core::protocol::client::NodeRole;
 
+use super::alerts::Alert;
 use super::archive::{check_archive, check_erasures, check_restore_rule};
 use super::archive_writes::check_archive_writes;
 use super::security::check_security;
@@ -23,6 +25,8 @@ use super::standbys::{self, check_standbys, count_first_site, is_standby};
 use super::tables::check_tables;
 use super::{Finding, Row, finding};
 
+/// The number of a full disk in `DiskErrorKind`.
+const DISK_FULL: u64 = 1;
 const HANGING_DISK: &str = "the disk finishes no writes";
 /// A disk is slow if its average flush takes this long, or half an election timeout if that is shorter.
 const FLUSH_US_MAX: u64 = 50_000;
@@ -100,7 +104,7 @@ pub fn is_rolled_back(status: &NodeStatus) -> bool {
 pub fn storage(status: &NodeStatus) -> &'static str {
     match status.metrics.log_refusal {
         0 => "ok",
-        1 => "disk full",
+        DISK_FULL => "disk full",
         2 => "too many open files",
         _ => "permission denied",
     }
@@ -178,12 +182,13 @@ impl<'a> ClusterView<'a> {
                         note,
                         "Correct the id or the addresses in --servers",
                         "back-up-and-restore.md",
+                        Alert::NoMetric,
                     )],
                 )
             }
             Err(error) => (None, vec![explain_missing_answer(error)]),
         };
-        let problem = |Finding { note, advice, playbook }| Problem {
+        let problem = |Finding { note, advice, playbook, .. }| Problem {
             server: server.clone(),
             node_id,
             note,
@@ -236,37 +241,26 @@ impl<'a> ClusterView<'a> {
         let lost_disk = "node-lost-its-disk.md";
         if status.metrics.is_copy {
             let advice = "Stop it. To make a second cluster from a copy, use `tercet restore`";
-            return Some(finding("excluded: a copy of a node that runs", advice, "back-up-and-restore.md"));
+            return Some(finding(
+                "excluded: a copy of a node that runs",
+                advice,
+                "back-up-and-restore.md",
+                Alert::NodeNotReady,
+            ));
         }
         if is_rolled_back(status) {
             let advice =
                 "Keep its data directory and start all other nodes. Then follow the instructions in its log";
-            return Some(finding("excluded: the data directory is an older copy", advice, lost_disk));
+            return Some(finding(
+                "excluded: the data directory is an older copy",
+                advice,
+                lost_disk,
+                Alert::NodeNotReady,
+            ));
         }
 
         if is_refused(status) {
-            // The leader knows the members. Without a leader, an empty log shows a node that still waits to be added.
-            let is_member = self.leader.map_or(status.last_index > 0 && !is_unknown(status), |leader| {
-                leader.peers.iter().any(|peer| peer.node_id == id)
-            });
-            return Some(if self.is_quorum_lost {
-                let advice = "So are most nodes. Delete and format nothing, and put the old directories back. If they are lost, a \
-                              new cluster can continue with what is left";
-                finding("excluded: another data directory than before", advice, "lost-quorum.md")
-            } else if !is_member {
-                let advice = "If it was removed, stop it. Otherwise add it with `tercet member add`";
-                finding("no member of the cluster", advice, "add-and-remove-nodes.md")
-            } else if count_first_site(status) < 3 && !self.is_standby(id) {
-                // Replacing a voter needs a majority without it, which one of two voters is not.
-                let advice = "Put its old data directory back: a cluster of two nodes cannot replace it";
-                finding("excluded: another data directory than before", advice, lost_disk)
-            } else {
-                let advice = format!(
-                    "Start it with the directory that it used last as a member. If that is lost, format a new one with `tercet format \
-                     --join`, and run `tercet member replace --servers LIST --node {id}`"
-                );
-                finding("excluded: another data directory than before", advice, lost_disk)
-            });
+            return Some(self.explain_refusal(status));
         }
 
         let leads_alone = status.role == NodeRole::Leader && status.peers.is_empty();
@@ -276,7 +270,12 @@ impl<'a> ClusterView<'a> {
                 "If it belongs to the cluster of the others, stop it, and keep its data directory. Format another one with `tercet \
                  format --join`, start the node with it, and run `tercet member replace --servers LIST --node {id}`"
             );
-            return Some(finding("leads a second cluster, without any other node", advice, lost_disk));
+            return Some(finding(
+                "leads a second cluster, without any other node",
+                advice,
+                lost_disk,
+                Alert::SeveralLeaders,
+            ));
         }
         if status.metrics.other_cluster > 0 {
             let advice = "If theirs runs, stop this node and keep its data directory. Format a new one with `tercet format --join`. \
@@ -285,6 +284,7 @@ impl<'a> ClusterView<'a> {
                 "belongs to another cluster than its other nodes",
                 advice,
                 "add-and-remove-nodes.md",
+                Alert::NodeNotReady,
             ));
         }
         (status.metrics.voters_unmet > 0).then(|| {
@@ -292,8 +292,37 @@ impl<'a> ClusterView<'a> {
                 "waiting for nodes",
                 "A new cluster starts when all its nodes have connected. Start the others",
                 "start-a-cluster.md",
+                Alert::NodeNotReady,
             )
         })
+    }
+
+    /// Why the other nodes refuse this node.
+    fn explain_refusal(&self, status: &NodeStatus) -> Finding {
+        let id = status.node_id;
+        let lost_disk = "node-lost-its-disk.md";
+        // The leader knows the members. Without a leader, an empty log shows a node that still waits to be added.
+        let is_member = self.leader.map_or(status.last_index > 0 && !is_unknown(status), |leader| {
+            leader.peers.iter().any(|peer| peer.node_id == id)
+        });
+        if self.is_quorum_lost {
+            let advice = "So are most nodes. Delete and format nothing, and put the old directories back. If they are lost, a \
+                          new cluster can continue with what is left";
+            finding("excluded: another data directory than before", advice, "lost-quorum.md", Alert::NoLeader)
+        } else if !is_member {
+            let advice = "If it was removed, stop it. Otherwise add it with `tercet member add`";
+            finding("no member of the cluster", advice, "add-and-remove-nodes.md", Alert::NodeNotReady)
+        } else if count_first_site(status) < 3 && !self.is_standby(id) {
+            // Replacing a voter needs a majority without it, which one of two voters is not.
+            let advice = "Put its old data directory back: a cluster of two nodes cannot replace it";
+            finding("excluded: another data directory than before", advice, lost_disk, Alert::NodeNotReady)
+        } else {
+            let advice = format!(
+                "Start it with the directory that it used last as a member. If that is lost, format a new one with `tercet format \
+                 --join`, and run `tercet member replace --servers LIST --node {id}`"
+            );
+            finding("excluded: another data directory than before", advice, lost_disk, Alert::NodeNotReady)
+        }
     }
 
     /// Finds two processes with the same node id. Each process has its own nonce, so a node that is listed twice is no problem.
@@ -307,6 +336,7 @@ impl<'a> ClusterView<'a> {
             format!("two processes answer as node {}", status.node_id),
             advice,
             "back-up-and-restore.md",
+            Alert::NodeNotReady,
         ))
     }
 
@@ -317,7 +347,12 @@ impl<'a> ClusterView<'a> {
         let lag = lag.max(status.metrics.missing_entries);
         (lag >= LAG_ENTRIES_MAX).then(|| {
             let advice = "It catches up by itself, unless its disk or its network is too slow";
-            finding(format!("{lag} entries behind the leader"), advice, "a-node-is-slow.md")
+            finding(
+                format!("{lag} entries behind the leader"),
+                advice,
+                "a-node-is-slow.md",
+                Alert::FollowerBehind,
+            )
         })
     }
 
@@ -359,7 +394,7 @@ impl<'a> ClusterView<'a> {
             _ => format!("the clock is {offset} {}", if offset_us > 0 { "ahead" } else { "behind" }),
         };
         let advice = "Check its time synchronization. Events get wrong timestamps, and timers can be late";
-        Some(finding(note, advice, "wrong-clock.md"))
+        Some(finding(note, advice, "wrong-clock.md", Alert::WrongClock))
     }
 
     /// Reports each member to which this node has no connection, unless another problem explains that.
@@ -380,7 +415,8 @@ impl<'a> ClusterView<'a> {
                     )
                 };
                 let note = format!("no connection to node {peer}{reason}");
-                finding(note, advice, if is_insecure { "certificates.md" } else { "nodes-cannot-connect.md" })
+                let page = if is_insecure { "certificates.md" } else { "nodes-cannot-connect.md" };
+                finding(note, advice, page, Alert::NodesCannotConnect)
             })
         });
         cut.collect()
@@ -403,7 +439,7 @@ impl<'a> ClusterView<'a> {
             let largest = if largest == u64::MAX { "not set".to_owned() } else { show(largest) };
             let note = format!("{setting} is {} here, but {largest} on node {}", show(own), other.node_id);
             let advice = "The log keeps what the larger value says, until that node is down for 30 s. Use the same settings on all nodes";
-            finding(note, advice, "disk-full.md")
+            finding(note, advice, "disk-full.md", Alert::NoMetric)
         })
     }
 
@@ -414,7 +450,7 @@ impl<'a> ClusterView<'a> {
         // Zero means that a node reports no checksum, so that node can't be compared.
         let other = self.answers.iter().find(|other| own > 0 && of(other) > 0 && of(other) != own)?;
         let note = format!("another clients file than on node {}", other.node_id);
-        Some(finding(note, "Copy the right one to all nodes", "certificates.md"))
+        Some(finding(note, "Copy the right one to all nodes", "certificates.md", Alert::NoMetric))
     }
 
     /// All nodes should accept the same CAs. While the CA is replaced, a difference is normal between two steps.
@@ -424,7 +460,7 @@ impl<'a> ClusterView<'a> {
         let other = self.answers.iter().find(|other| own > 0 && of(other) > 0 && of(other) != own)?;
         let note = format!("accepts other CAs than node {}", other.node_id);
         let advice = "If you replace the CA, finish this step on all nodes before the next one. Otherwise copy the right CAs";
-        Some(finding(note, advice, "certificates.md#replace-the-ca"))
+        Some(finding(note, advice, "certificates.md#replace-the-ca", Alert::NoMetric))
     }
 
     /// Nodes whose checksums cover the log up to the same index must have the same checksum. Nodes at other indexes can't be compared.
@@ -437,7 +473,7 @@ impl<'a> ClusterView<'a> {
             format!("another log than node {} up to index {}", other.node_id, status.log_checksum_index);
         let advice = "If they belong to the same cluster, stop publishing, keep all data directories, check each with \
                       `tercet log verify`, and report a bug";
-        Some(finding(note, advice, "corruption-reported.md"))
+        Some(finding(note, advice, "corruption-reported.md", Alert::NoMetric))
     }
 }
 
@@ -455,10 +491,13 @@ fn check_disk(status: &NodeStatus) -> Option<Finding> {
         } else {
             "The node can't extend its log. It continues by itself once this is fixed. Never delete files of the log"
         };
-        Some(finding(storage_problem(status), advice, "disk-full.md"))
+        // No metric shows the other causes, but a node that can't write falls behind.
+        let is_full = status.metrics.log_refusal == DISK_FULL && !status.metrics.log_is_size_limit;
+        let alert = if is_full { Alert::DiskAlmostFull } else { Alert::FollowerBehind };
+        Some(finding(storage_problem(status), advice, "disk-full.md", alert))
     } else if status.metrics.is_disk_stalled {
         let advice = "Check the disk. If the node leads, another one takes over";
-        Some(finding(HANGING_DISK, advice, "disk-failing.md"))
+        Some(finding(HANGING_DISK, advice, "disk-failing.md", Alert::NodeNotReady))
     } else if flush_us >= flush_us_max {
         let note = format!("slow disk: a flush takes {}", show_ns(flush_us * 1_000));
         let advice = match status.leader_id {
@@ -467,12 +506,12 @@ fn check_disk(status: &NodeStatus) -> Option<Finding> {
             }
             None => "Elections wait for this disk, so they take longer. Check it",
         };
-        Some(finding(note, advice, "a-node-is-slow.md"))
+        Some(finding(note, advice, "a-node-is-slow.md", Alert::SlowDisk))
     } else if free < FREE_BYTES_MIN.min(size / 10) {
         let note = format!("disk almost full: {} MiB left", free >> 20);
         let advice = "Enlarge the disk, or delete files that don't belong to Tercet. `log.retention_bytes` limits the log, and \
                       deletes old events";
-        Some(finding(note, advice, "disk-full.md"))
+        Some(finding(note, advice, "disk-full.md", Alert::DiskAlmostFull))
     } else {
         None
     }
@@ -483,15 +522,25 @@ fn check_damage(status: &NodeStatus) -> Option<Finding> {
     let repaired = status.metrics.repaired_before_start;
     if damaged > 0 {
         let advice = "It fetches them from other nodes, which must run";
-        Some(finding(format!("repairing {damaged} damaged entries"), advice, "corruption-reported.md"))
+        Some(finding(
+            format!("repairing {damaged} damaged entries"),
+            advice,
+            "corruption-reported.md",
+            Alert::NodeNotReady,
+        ))
     } else if is_recovering(status) {
         let advice = "It may have lost acknowledged events, and does not vote until it has them again. Start all nodes";
         let is_memory = status.durability == Durability::Memory;
         let page = if is_memory { "power-failed-in-a-memory-cluster.md" } else { "no-leader.md" };
-        Some(finding("recovering", advice, page))
+        Some(finding("recovering", advice, page, Alert::NodeNotReady))
     } else if repaired > 0 {
         let note = format!("has repaired {repaired} damaged entries since its start");
-        Some(finding(note, "Nothing is lost, but check the disk", "corruption-reported.md"))
+        Some(finding(
+            note,
+            "Nothing is lost, but check the disk",
+            "corruption-reported.md",
+            Alert::DamagedData,
+        ))
     } else {
         None
     }
@@ -507,20 +556,20 @@ fn check_load(status: &NodeStatus) -> Option<Finding> {
         "Find the clients that open so many, or raise `limits.connections_max` and the limit of open files";
     if limit > 0 && clients >= limit {
         let note = format!("{clients} client connections: it accepts no more");
-        Some(finding(note, advice, "too-many-clients.md"))
+        Some(finding(note, advice, "too-many-clients.md", Alert::TooManyClients))
     } else if refused > 0 {
         let note = format!("has refused client connections: it accepts no more than {limit}");
-        Some(finding(note, advice, "too-many-clients.md"))
+        Some(finding(note, advice, "too-many-clients.md", Alert::TooManyClients))
     } else if is_almost_reached(clients, limit) {
         let note = format!("{clients} client connections, and it accepts only {limit}");
-        Some(finding(note, advice, "too-many-clients.md"))
+        Some(finding(note, advice, "too-many-clients.md", Alert::TooManyClients))
     } else if raised_ms > 0 {
         let advice = format!(
             "Check whether the machines are paused or overloaded. The node now waits up to {raised_ms} ms before it replaces a \
              silent leader"
         );
         let note = "leaders were replaced that were still running";
-        Some(finding(note, advice, "a-node-is-slow.md"))
+        Some(finding(note, advice, "a-node-is-slow.md", Alert::LeaderChanges))
     } else {
         None
     }
@@ -564,7 +613,7 @@ fn check_producers(status: &NodeStatus) -> Option<Finding> {
     let LimitUsage { what, count, limit, setting } = reached.filter(|_| status.role == NodeRole::Leader)?;
     let note = format!("{count} {what}, and the limit is {limit} (`{setting}`)");
     let advice = "Let clients reuse their names. Delete old ones with `tercet producer delete`";
-    Some(finding(note, advice, "too-many-clients.md"))
+    Some(finding(note, advice, "too-many-clients.md", Alert::NoMetric))
 }
 
 /// At the limit, events with new ids are refused.
@@ -572,7 +621,12 @@ fn check_ids(status: &NodeStatus) -> Option<Finding> {
     let percent = status.metrics.ids_used_percent;
     (status.role == NodeRole::Leader && is_almost_reached(percent, 100)).then(|| {
         let advice = "`tercet ids` shows where. Give busy topics a shorter time, or give them more space";
-        finding(format!("the ids of events use {percent} % of their space"), advice, "ids-are-full.md")
+        finding(
+            format!("the ids of events use {percent} % of their space"),
+            advice,
+            "ids-are-full.md",
+            Alert::IdsAlmostFull,
+        )
     })
 }
 
@@ -586,14 +640,14 @@ fn check_consumers(status: &NodeStatus) -> Vec<Finding> {
         let note =
             format!("consumers that fail at an event again and again: {failing} (up to {attempts} attempts)");
         let advice = "`tercet consumer list` shows their attempts, and the output of their programs says why";
-        found.push(finding(note, advice, "dead-letters.md"));
+        found.push(finding(note, advice, "dead-letters.md", Alert::ConsumerFailing));
     }
     let stopped = status.metrics.consumers_deleted_unread;
     if stopped > 0 {
         let note = format!("consumers whose unread events were deleted: {stopped}");
         let advice = "The events can be of any topic. If a consumer wanted one, it gets no more until `tercet consumer reset`. `tercet \
                       consumer list` shows them as `deleted`";
-        found.push(finding(note, advice, "dead-letters.md"));
+        found.push(finding(note, advice, "dead-letters.md", Alert::ConsumerStopped));
     }
     found
 }
@@ -634,30 +688,45 @@ fn describe_dial_error(code: u64) -> &'static str {
 fn explain_missing_answer(error: &Error) -> Finding {
     let died = "a-node-died.md";
     let advice = "Check whether its process is paused or overloaded, or its machine down";
-    let no_answer = || finding("no answer", advice, died);
+    let no_answer = || finding("no answer", advice, died, Alert::NodeDown);
     match error {
         Error::NoAnswer { .. } => no_answer(),
         // Here this error means that the server's host name has no address.
-        Error::NoNodeReachable { last, .. } => {
-            finding(format!("no answer: {last}"), "Check the DNS entry", "nodes-cannot-connect.md")
-        }
+        Error::NoNodeReachable { last, .. } => finding(
+            format!("no answer: {last}"),
+            "Check the DNS entry",
+            "nodes-cannot-connect.md",
+            Alert::NodeDown,
+        ),
         // The system can't know whether the machine is down or only slow.
         Error::Unreachable { text, .. } if text.starts_with("no answer") => no_answer(),
-        Error::Unreachable { text, .. } => {
-            finding(format!("not reachable: {text}"), "Start the node, or check the address", died)
-        }
+        Error::Unreachable { text, .. } => finding(
+            format!("not reachable: {text}"),
+            "Start the node, or check the address",
+            died,
+            Alert::NodeDown,
+        ),
         Error::WrongCluster { text, .. } => finding(
             format!("belongs to another cluster: {text}"),
             "If it should be a member of the others' cluster, stop it and keep its data directory. Format a new one with `tercet \
              format --join`. If it is a second site that has taken over, stop the others instead. If you have just restored all \
              nodes, repeat the restore with the same backup, options and list of nodes. Otherwise correct the list of servers",
             "node-lost-its-disk.md",
+            Alert::NodesCannotConnect,
         ),
-        Error::Refused { text, .. } => {
-            finding("refuses this client", format!("It says: {text}"), "certificates.md")
-        }
-        Error::Tls { text, .. } => finding("no secure connection", format!("It {text}"), "certificates.md"),
-        error => finding("no answer", error.to_string(), died),
+        Error::Refused { text, .. } => finding(
+            "refuses this client",
+            format!("It says: {text}"),
+            "certificates.md",
+            Alert::NodeRefusesClients,
+        ),
+        Error::Tls { text, .. } => finding(
+            "no secure connection",
+            format!("It {text}"),
+            "certificates.md",
+            Alert::NodeRefusesClients,
+        ),
+        error => finding("no answer", error.to_string(), died, Alert::NodeDown),
     }
 }
 
