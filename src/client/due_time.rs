@@ -14,7 +14,7 @@ use tercet_core::entry::{
 };
 
 use super::error::Error;
-use super::publisher::event::Event;
+use super::publisher::event::FlatEvent;
 use super::system::{ns, unix_ns};
 
 /// A later time is a mistake, such as milliseconds in the place of seconds. In a duration, a year has 366 days.
@@ -189,14 +189,13 @@ pub fn check_timer_name(name: &[u8]) -> Result<(), Error> {
 
 impl Timing<'_> {
     /// Passes the event to `send` as this producer must write it. `unnamed` returns a text that no other timer of this writer has.
-    #[doc(hidden)]
-    pub fn apply<T>(
+    pub(crate) fn apply<T>(
         self,
-        event: Event<'_>,
+        event: FlatEvent<'_>,
         producer: &str,
         now_unix_ns: u64,
         unnamed: impl FnOnce() -> String,
-        send: impl FnOnce(Event<'_>) -> Result<T, Error>,
+        send: impl FnOnce(FlatEvent<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let time = match self {
             Self::Now => return send(event),
@@ -232,7 +231,7 @@ impl Timing<'_> {
             let excess = attributes.len() + 1 - ATTRIBUTES_COUNT_MAX;
             return Err(Error::BadName(format!("a delayed event has too many attributes; remove {excess}")));
         }
-        send(Event { topic: &table, attributes: &attributes, ..event })
+        send(FlatEvent { topic: &table, attributes: &attributes, ..event })
     }
 }
 
@@ -250,13 +249,13 @@ pub(super) fn refuse_direct_write(topic: &str, row: Option<&RowChange<'_>>) -> R
 }
 
 /// The attributes of a copied row without its old due time, which counts only for its first producer.
-pub(super) fn without_time<'a>(event: &Event<'a>) -> Vec<(&'a str, &'a [u8])> {
+pub(super) fn without_time<'a>(event: &FlatEvent<'a>) -> Vec<(&'a str, &'a [u8])> {
     event.attributes.iter().copied().filter(|(name, _)| !is_time_attribute(name)).collect()
 }
 
 /// The attributes for the copy of a timer's row, if its time would count: a mirror can have the name of the original's producer.
 pub(super) fn disarm_copy<'a>(
-    event: &Event<'a>,
+    event: &FlatEvent<'a>,
     row: &RowChange<'a>,
     producer: &str,
 ) -> Option<Vec<(&'a str, &'a [u8])>> {

@@ -362,8 +362,8 @@ fn bad_input_fails_the_test() {
 #[test]
 fn call_returns_the_reply_or_the_error() {
     run_script(|script| {
-        let with_id = Event::new("reply", "2").with_attributes(&[("tercet.id", b"o17")]);
-        let first = script.call(with_id).expect("a reply");
+        let with_id = Event::new("reply", "2").with_attributes(&[("tercet.id", b"o17"), ("key", b"alice")]);
+        let first = script.call(Event::new("reply", "2").key("alice").id("o17")).expect("a reply");
         assert_eq!(
             (&*first.body, first.offset, first.is_duplicate, first.outputs.len()),
             (&b"rr"[..], 1, false, 1)
@@ -375,7 +375,7 @@ fn call_returns_the_reply_or_the_error() {
             (first.body, 1, true, 0)
         );
 
-        let published = Event::new("reply", "2").with_attributes(&[("tercet.id", b"o18")]);
+        let published = Event::new("reply", "2").id("o18");
         script.publish(published);
         let too_large = (REPLY_BYTES_MAX + 1).to_string();
         for (event, part) in [

@@ -56,8 +56,7 @@ impl Cluster {
     /// # use tercet::{Cluster, Event, StartAt};
     /// # fn send_mail(_: &[u8]) -> Result<(), std::io::Error> { Ok(()) }
     /// # let cluster = Cluster::new("127.0.0.1:9001")?;
-    /// let attributes = [("key", "alice".as_bytes())];
-    /// cluster.publisher("shop")?.publish(Event::new("orders.new", "tea").with_attributes(&attributes))?;
+    /// cluster.publisher("shop")?.publish(Event::new("orders.new", "tea").key("alice"))?;
     ///
     /// // Start as many copies as you like.
     /// let mut orders = cluster.shared_consumer("mailer", StartAt::Earliest, "orders.*")?;

@@ -22,7 +22,7 @@ use tercet_core::entry::{
 use super::partitions::Progress;
 use crate::due_time::{Due, DueTime, Timing, disarm_copy, refuse_direct_write, without_time};
 use crate::error::Error;
-use crate::publisher::Event;
+use crate::publisher::event::{Event, FlatEvent};
 use crate::subscriber::StoredEvent;
 use crate::system::System;
 use crate::table::{StateOfEvent, Write, check_key};
@@ -206,7 +206,7 @@ impl Outputs {
     /// The event is too large, its topic is not allowed, or all outputs together exceed their limit. The attempt has then
     /// failed, whatever the program does next.
     pub fn send(&mut self, event: Event<'_>) -> Result<(), Error> {
-        let added = self.add(event, false);
+        let added = event.flatten(|event| self.add(*event, false));
         self.note_error(added)
     }
 
@@ -258,7 +258,7 @@ impl Outputs {
         self.position.is_none()
     }
 
-    fn add_timed(&mut self, event: Event<'_>, timing: Timing<'_>) -> Result<(), Error> {
+    fn add_timed(&mut self, event: FlatEvent<'_>, timing: Timing<'_>) -> Result<(), Error> {
         let timing = match timing {
             Timing::Now => return self.add(event, false),
             Timing::Expiring(time) if self.is_of_service() => Timing::ExpiringUnchecked(time),
@@ -367,7 +367,7 @@ impl Outputs {
         }
     }
 
-    fn add(&mut self, event: Event<'_>, has_time: bool) -> Result<(), Error> {
+    fn add(&mut self, event: FlatEvent<'_>, has_time: bool) -> Result<(), Error> {
         let exceeded = Error::TooManyOutputs { offset: self.event.0, limit: self.limit.text };
         if self.count as usize == self.limit.count {
             return Err(exceeded);
@@ -414,8 +414,6 @@ impl Outputs {
         if self.position.is_some() {
             self.unmark_last();
         }
-        let time = event.timestamp_unix_ns.or_else(|| Some(self.default_timestamp_unix_ns()));
-        let event = Event { timestamp_unix_ns: time, ..event };
         let position = self.position.as_ref().map(|position| (POSITION, position.as_bytes()));
         // The copy of a call is no call, because nobody waits for its reply.
         let given =
@@ -423,7 +421,8 @@ impl Outputs {
         let attributes: Vec<_> = position.into_iter().chain(given).collect();
         let sequence = self.first_sequence.plus(u64::from(self.count));
         self.last_at = self.bytes.len();
-        let parts = EventParts { attributes: &attributes, ..event.to_parts(sequence) };
+        let parts =
+            event.with_attributes(&attributes).to_parts(sequence, || self.default_timestamp_unix_ns());
         encode_event(&mut self.bytes, &parts)?;
         self.count += 1;
         if self.bytes.len() > self.limit.bytes { Err(exceeded) } else { Ok(()) }
@@ -487,10 +486,10 @@ impl Outputs {
                 (LETTER_OFFSET_ATTRIBUTE, offset.as_bytes()),
                 (LETTER_ERROR_ATTRIBUTE, &text.as_bytes()[..text.floor_char_boundary(ERROR_BYTES_MAX)]),
             ];
-            let added = self.add(
-                letter.with_priority(event.priority).with_attributes(&[&own[..], &kept].concat()),
-                false,
-            );
+            let added = letter
+                .with_priority(event.priority)
+                .with_attributes(&[&own[..], &kept].concat())
+                .flatten(|letter| self.add(*letter, false));
             let largest = (0..kept.len()).max_by_key(|at| {
                 let (name, value) = kept[*at];
                 let marks_row = is_of_consumer && name == ROW_ATTRIBUTE;
@@ -567,8 +566,8 @@ mod tests {
     #[test]
     fn service_inherits_a_trace_only_after_its_first_comparison() {
         let mut encoded = Vec::new();
-        let input = Event::new("in", "").with_attributes(&[("traceparent", b"p")]).with_timestamp_unix_ns(1);
-        encode_event(&mut encoded, &input.to_parts(Sequence(1))).unwrap();
+        let input = Event::new("in", "").with_attributes(&[("traceparent", b"p")]);
+        input.flatten(|input| encode_event(&mut encoded, &input.to_parts(Sequence(1), || 1))).unwrap();
         let event = StoredEvent {
             offset: 1,
             index: 1,

@@ -22,7 +22,7 @@ use crate::wait::{Client, sealed::Wait};
 /// Sends events to the service that runs in the nodes, and gets its replies after one commit.
 ///
 /// A call is an ordinary event with a sequence. So the service applies it once, also if the leader changes meanwhile, and subscribers
-/// get it too. With the attribute `tercet.id`, any caller can repeat it later, and gets the same reply.
+/// get it too. With an [id](Event::id()), any caller can repeat it later, and gets the same reply.
 ///
 /// ```no_run
 /// use std::time::Duration;

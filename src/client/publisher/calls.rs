@@ -14,7 +14,7 @@ use tercet_core::base::limits::{ATTRIBUTES_COUNT_MAX, REPLY_BYTES_MAX};
 use tercet_core::entry::{EventParts, REPLY_ATTRIBUTE};
 use tercet_core::protocol::client::{ClientMessage, Publish, ReplyKind};
 
-use super::event::{Ack, Event, Refusal, Reply};
+use super::event::{Ack, Refusal, Reply};
 use super::outbox::Outbox;
 use crate::error::Error;
 use crate::links::{LinkRef, Links};
@@ -124,14 +124,12 @@ impl Calls {
 pub(super) fn push_call_or_copy(
     calls: Option<&Calls>,
     outbox: &mut Outbox,
-    event: &Event<'_>,
+    event: &EventParts<'_>,
     bytes_max: usize,
 ) -> Result<Sequence, Error> {
     let mut own = event.attributes.iter().copied().filter(|(name, _)| *name != REPLY_ATTRIBUTE);
-    // `Sequence(1)` is a placeholder: the outbox assigns the sequence.
-    let parts = event.to_parts(Sequence(1));
     let Some(calls) = calls else {
-        return Ok(outbox.push(&EventParts { attributes: &Vec::from_iter(own), ..parts }, bytes_max)?);
+        return Ok(outbox.push(&EventParts { attributes: &Vec::from_iter(own), ..*event }, bytes_max)?);
     };
     if calls.held_bytes >= HELD_BYTES_MAX {
         return Err(Error::AcksNotTaken { held: calls.bodies.len() });
@@ -149,7 +147,7 @@ pub(super) fn push_call_or_copy(
     if own.next().is_some() {
         return Err(Error::BadName(format!("bad call: it has more than {count} attributes")));
     }
-    Ok(outbox.push(&EventParts { attributes: &attributes[..=count], ..parts }, bytes_max)?)
+    Ok(outbox.push(&EventParts { attributes: &attributes[..=count], ..*event }, bytes_max)?)
 }
 
 fn write_decimal(mut number: u64, digits: &mut [u8; 20]) -> &[u8] {

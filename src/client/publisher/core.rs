@@ -20,7 +20,7 @@ use tercet_core::protocol::client::{
 };
 
 use super::calls::{Calls, push_call_or_copy};
-use super::event::{AckRange, Event, Refusal};
+use super::event::{AckRange, Event, FlatEvent, Refusal};
 use super::followers::Lead;
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
@@ -152,13 +152,13 @@ impl Core {
     #[inline]
     pub(super) fn push(&mut self, event: &Event<'_>, timing: Timing<'_>) -> Result<Sequence, Error> {
         if matches!(timing, Timing::Now) {
-            self.push_as_it_is(event, false)
+            event.flatten(|event| self.push_as_it_is(event, false))
         } else {
-            self.push_timed(event, timing)
+            event.flatten(|event| self.push_timed(event, timing))
         }
     }
 
-    fn push_timed(&mut self, event: &Event<'_>, timing: Timing<'_>) -> Result<Sequence, Error> {
+    fn push_timed(&mut self, event: &FlatEvent<'_>, timing: Timing<'_>) -> Result<Sequence, Error> {
         let name = self.name.clone();
         let sequence = self.outbox.next_sequence();
         // An unnamed timer is named by producer id and sequence. The producer's name would not be unique: a deleted name restarts at 1.
@@ -172,7 +172,7 @@ impl Core {
         )
     }
 
-    fn push_as_it_is(&mut self, event: &Event<'_>, has_time: bool) -> Result<Sequence, Error> {
+    fn push_as_it_is(&mut self, event: &FlatEvent<'_>, has_time: bool) -> Result<Sequence, Error> {
         let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
         id.map_or(Ok(()), |(_, id)| check_id(id)).map_err(Error::BadName)?;
         let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
@@ -192,14 +192,13 @@ impl Core {
                 return self.push_as_it_is(&event.with_attributes(&attributes), false);
             }
         }
-        let event =
-            &event.with_timestamp_unix_ns(event.timestamp_unix_ns.unwrap_or_else(|| self.system.unix_ns()));
+        // `Sequence(1)` is a placeholder: the outbox assigns the sequence.
+        let parts = event.to_parts(Sequence(1), || self.system.unix_ns());
         let is_copy_of_call = event.attributes.iter().any(|(name, _)| *name == REPLY_ATTRIBUTE);
         let sequence = if self.calls.is_some() || is_copy_of_call {
-            push_call_or_copy(self.calls.as_deref(), &mut self.outbox, event, self.event_bytes_max)?
+            push_call_or_copy(self.calls.as_deref(), &mut self.outbox, &parts, self.event_bytes_max)?
         } else {
-            // `Sequence(1)` is a placeholder: the outbox assigns the sequence.
-            self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?
+            self.outbox.push(&parts, self.event_bytes_max)?
         };
         Ok(sequence)
     }

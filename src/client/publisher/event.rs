@@ -1,22 +1,25 @@
 //! Events and their acknowledgements.
 //!
 //! These are plain values. The publisher keeps consecutive acknowledgements as one [`AckRange`], so that they need little memory.
-
-use std::time::SystemTime;
+//!
+//! The log stores a key and an id as attributes. An [`Event`] only borrows its attributes, so it keeps these two in fields. Code that reads
+//! only the attributes would lose them. So the client checks and encodes only a [`FlatEvent`], which [`Event::flatten`] makes.
 
 use tercet_core::base::ids::{Offset, Sequence};
-use tercet_core::entry::EventParts;
+use tercet_core::entry::{EventParts, ID_ATTRIBUTE, KEY_ATTRIBUTE};
 
 use crate::error::Error;
-use crate::system::unix_ns;
+
+/// An event with a key or an id needs no allocation up to this number of attributes, including those two.
+const STACK_ATTRIBUTES_MAX: usize = 8;
 
 /// An event to publish.
 ///
 /// ```
 /// use tercet::Event;
 ///
-/// let event = Event::new("alarms.fire", "hall 3").with_priority(7);
-/// assert_eq!(event.topic, "alarms.fire");
+/// let event = Event::new("orders", "2 cups").key("alice").id("o17");
+/// assert_eq!(event.topic, "orders");
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Event<'a> {
@@ -25,13 +28,19 @@ pub struct Event<'a> {
     /// Up to 1 MiB.
     pub body: &'a [u8],
     /// Names and values: at most 64, at most 32 KiB in total. Names have 1 to 255 bytes and no control characters, and may
-    /// repeat.
+    /// repeat. The key and the id count as attributes.
+    pub attributes: &'a [(&'a str, &'a [u8])],
+    /// Stored as the attribute `key`, and replaces all attributes with that name. A shared consumer handles the events of one key in order.
+    pub key: Option<&'a [u8]>,
+    /// Stored as the attribute `tercet.id`, and replaces all attributes with that name.
     ///
-    /// The attribute `tercet.id` is the event's id, with 1 to 255 bytes. If a recent event of any producer has the same topic and id,
+    /// An id has 1 to 255 bytes. If a recent event of any producer has the same topic and id,
     /// this one is not stored. It is a [duplicate](Ack::is_duplicate) if it has the same body, priority and attributes, apart from
     /// `traceparent` and `tracestate`. Otherwise it gets [`IdReused`](crate::Error::IdReused). If the event has the attribute
     /// `tercet.input`, a duplicate must share only that.
-    pub attributes: &'a [(&'a str, &'a [u8])],
+    ///
+    /// The outputs of consumers and services keep their ids, but the cluster doesn't deduplicate them.
+    pub id: Option<&'a [u8]>,
     /// Passed on to subscribers; Tercet doesn't use it.
     pub priority: u8,
     /// Nanoseconds since 1970. `None`: now.
@@ -42,10 +51,30 @@ impl<'a> Event<'a> {
     /// An event without attributes. The body is text or bytes.
     #[must_use]
     pub fn new(topic: &'a str, body: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
-        Self { topic, body: body.as_ref(), attributes: &[], priority: 0, timestamp_unix_ns: None }
+        Self {
+            topic,
+            body: body.as_ref(),
+            attributes: &[],
+            key: None,
+            id: None,
+            priority: 0,
+            timestamp_unix_ns: None,
+        }
     }
 
-    /// Sets [`attributes`](Self::attributes).
+    /// Sets the [key](field@Self::key), which is text or bytes.
+    #[must_use]
+    pub fn key(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+        Self { key: Some(key.as_ref()), ..self }
+    }
+
+    /// Sets the [id](field@Self::id), which is text or bytes. The cluster then recognizes a repetition of the event.
+    #[must_use]
+    pub fn id(self, id: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+        Self { id: Some(id.as_ref()), ..self }
+    }
+
+    /// Sets [`attributes`](Self::attributes). The event keeps its [key](field@Self::key) and its [id](field@Self::id).
     #[must_use]
     pub const fn with_attributes(self, attributes: &'a [(&'a str, &'a [u8])]) -> Self {
         Self { attributes, ..self }
@@ -63,10 +92,63 @@ impl<'a> Event<'a> {
         Self { timestamp_unix_ns: Some(timestamp_unix_ns), ..self }
     }
 
-    pub(crate) fn to_parts(self, sequence: Sequence) -> EventParts<'a> {
+    /// Passes the event to `take`, with the key and the id as its first attributes.
+    #[doc(hidden)]
+    #[inline]
+    pub fn flatten<T>(&self, take: impl FnOnce(&FlatEvent<'_>) -> T) -> T {
+        // The pattern names each field, so a new field doesn't compile until it is handled here.
+        let Self { topic, body, attributes, key, id, priority, timestamp_unix_ns } = *self;
+        let flat = FlatEvent { topic, body, attributes, priority, timestamp_unix_ns };
+        if key.is_none() && id.is_none() {
+            take(&flat)
+        } else {
+            self.merge_attributes(|merged| take(&flat.with_attributes(merged)))
+        }
+    }
+
+    /// This function isn't inlined, so that a plain event doesn't pay for the array.
+    #[inline(never)]
+    fn merge_attributes<T>(&self, take: impl FnOnce(&[(&str, &[u8])]) -> T) -> T {
+        let own = [self.key.map(|key| (KEY_ATTRIBUTE, key)), self.id.map(|id| (ID_ATTRIBUTE, id))];
+        let own = own.into_iter().flatten();
+        let is_replaced = |name: &str| own.clone().any(|(own_name, _)| own_name == name);
+        let kept = self.attributes.iter().copied().filter(|(name, _)| !is_replaced(name));
+        let merged = own.clone().chain(kept);
+
+        let count = merged.clone().count();
+        if count > STACK_ATTRIBUTES_MAX {
+            return take(&Vec::from_iter(merged));
+        }
+        let mut on_stack: [(&str, &[u8]); STACK_ATTRIBUTES_MAX] = Default::default();
+        for (place, attribute) in on_stack.iter_mut().zip(merged) {
+            *place = attribute;
+        }
+        take(&on_stack[..count])
+    }
+}
+
+/// An [`Event`] whose attributes include its key and its id.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct FlatEvent<'a> {
+    pub topic: &'a str,
+    pub body: &'a [u8],
+    pub attributes: &'a [(&'a str, &'a [u8])],
+    pub priority: u8,
+    pub timestamp_unix_ns: Option<u64>,
+}
+
+impl<'a> FlatEvent<'a> {
+    pub(crate) const fn with_attributes(self, attributes: &'a [(&'a str, &'a [u8])]) -> Self {
+        Self { attributes, ..self }
+    }
+
+    /// `now_unix_ns` is called only for an event without a timestamp.
+    #[inline]
+    pub fn to_parts(self, sequence: Sequence, now_unix_ns: impl FnOnce() -> u64) -> EventParts<'a> {
         EventParts {
             sequence,
-            timestamp_unix_ns: self.timestamp_unix_ns.unwrap_or_else(|| unix_ns(SystemTime::now())),
+            timestamp_unix_ns: self.timestamp_unix_ns.unwrap_or_else(now_unix_ns),
             priority: self.priority,
             topic: self.topic,
             attributes: self.attributes,

@@ -23,7 +23,7 @@ use super::{check_key, check_table_name, version_of};
 use crate::cluster::Cluster;
 use crate::due_time::{Due, DueTime, Timing, refuse_direct_write};
 use crate::error::{Error, TRANSACTION};
-use crate::publisher::{Committed, Event};
+use crate::publisher::event::{Committed, Event, FlatEvent};
 
 type OwnedAttributes = Vec<(String, Vec<u8>)>;
 
@@ -179,7 +179,7 @@ impl Transaction {
         self.write(Write::Delete { table, key: key.as_ref() });
     }
 
-    fn add(&mut self, event: Event<'_>, timing: Timing<'_>) {
+    fn add(&mut self, event: FlatEvent<'_>, timing: Timing<'_>) {
         let timing = match timing {
             Timing::Now => OwnedTiming::Now,
             Timing::Expiring(time) | Timing::ExpiringUnchecked(time) => OwnedTiming::Expiring(time),
@@ -327,7 +327,7 @@ fn check_events(
     for (place, (event, timing)) in (0..).zip(events) {
         // A publisher names a timer by two numbers.
         let longest_name = || format!("{0}-{0}", u64::MAX - place);
-        timing.apply(*event, "", now_unix_ns, longest_name, |event| {
+        let check = |event: FlatEvent<'_>| {
             let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
             refuse_direct_write(event.topic, row.as_ref())?;
             if let Some(row) = row {
@@ -351,8 +351,9 @@ fn check_events(
                     event.attributes.len() - ATTRIBUTES_COUNT_MAX
                 )));
             }
-            Ok(encode_event(&mut encoded, &event.to_parts(Sequence(1)))?)
-        })?;
+            Ok(encode_event(&mut encoded, &event.to_parts(Sequence(1), || now_unix_ns))?)
+        };
+        event.flatten(|event| timing.apply(*event, "", now_unix_ns, longest_name, check))?;
     }
     if encoded.len() > EVENT_BYTES_MAX {
         return Err(Error::EventTooLarge { what: TRANSACTION, bytes: encoded.len(), limit: EVENT_BYTES_MAX });

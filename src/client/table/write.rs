@@ -2,7 +2,7 @@
 
 use crate::due_time::{DueTime, Timing};
 use crate::error::Error;
-use crate::publisher::Event;
+use crate::publisher::event::{Event, FlatEvent};
 
 /// For clients in other languages.
 #[doc(hidden)]
@@ -16,7 +16,8 @@ pub enum Write<'a> {
 
 impl Write<'_> {
     /// Passes the event of this write to `take`. Only the name or the topic of a timer can be an error.
-    pub(crate) fn with_event<T>(self, take: impl FnOnce(Event<'_>, Timing<'_>) -> T) -> Result<T, Error> {
+    pub(crate) fn with_event<T>(self, take: impl FnOnce(FlatEvent<'_>, Timing<'_>) -> T) -> Result<T, Error> {
+        let take = |event: Event<'_>, timing: Timing<'_>| event.flatten(|event| take(*event, timing));
         Ok(match self {
             Self::Send(event, timing) => take(event, timing),
             Self::Put { table, key, value, expiry } => {

@@ -45,6 +45,8 @@ pub(super) struct State {
     pub members: Vec<(u16, SocketAddr)>,
     /// Sequence and body of each event, in order of the log.
     pub log: Vec<(u64, Vec<u8>)>,
+    /// The encoded events of all publishes and transactions, in order of arrival.
+    pub received: Vec<u8>,
     pub expected: u64,
     pub epoch: u32,
     pub opens: usize,
@@ -148,6 +150,7 @@ impl FakeCluster {
             hello_leader: None,
             members: (1..=count).zip(addresses.iter().copied()).collect(),
             log: Vec::new(),
+            received: Vec::new(),
             expected: 1,
             epoch: 0,
             opens: 0,
@@ -429,7 +432,8 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         }
         ClientMessage::OpenProducer { request_id, .. } => open_producer(state, stream, *request_id),
         ClientMessage::Publish(publish) => take_publish(node, state, stream, publish),
-        ClientMessage::PublishTogether { .. } => {
+        ClientMessage::PublishTogether { publish, .. } => {
+            state.received.extend_from_slice(publish.bytes);
             let runs = List::from_slice(&state.transaction_runs);
             send(stream, &ServerMessage::PublishAck(PublishAck { durability: Durability::Disk, runs }));
         }
@@ -595,6 +599,7 @@ fn accept(node: u16, state: &mut State, stream: &mut TcpStream) {
 /// Writes events like a leader: with duplicates and gaps.
 fn take_publish(node: u16, state: &mut State, stream: &mut TcpStream, publish: &Publish<'_>) {
     let events: Vec<_> = publish.events().map(|event| event.unwrap()).collect();
+    state.received.extend_from_slice(publish.bytes);
     state.frames.push(events.iter().map(|event| event.sequence.0).collect());
     if state.lose_frame == Some(state.frames.len()) {
         return;

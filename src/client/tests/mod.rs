@@ -6,6 +6,7 @@ mod begin;
 mod consumer;
 mod ending;
 mod fake;
+mod key_and_id;
 mod members;
 mod moves;
 mod polling;

@@ -237,7 +237,7 @@ pub fn is_safe_to_repeat(error: &Error, started: Instant) -> bool {
 }
 
 fn has_id(event: &Event<'_>) -> bool {
-    event.attributes.iter().any(|(name, _)| *name == ID_ATTRIBUTE)
+    event.id.is_some() || event.attributes.iter().any(|(name, _)| *name == ID_ATTRIBUTE)
 }
 
 fn kind_of(event: &Event<'_>) -> EventKind {

@@ -413,6 +413,8 @@ impl<'a> InputEvent<'a> {
             topic: &self.topic,
             body: &self.body,
             attributes,
+            key: None,
+            id: None,
             priority: self.priority,
             timestamp_unix_ns: self.timestamp_unix_ns,
         }

@@ -119,19 +119,20 @@ impl Log {
 
     /// Appends an event of the test, unless its id is known.
     pub fn publish(&mut self, event: Event<'_>) -> Result<Published, Error> {
-        let Event { topic, body, attributes, priority, .. } = event;
+        let sequence = self.next_sequence();
+        let now_unix_ns = self.unix_ns;
+        event.flatten(|event| self.publish_parts(&event.to_parts(sequence, || now_unix_ns)))
+    }
+
+    fn publish_parts(&mut self, parts: &EventParts<'_>) -> Result<Published, Error> {
+        let EventParts { sequence, topic, body, attributes, .. } = *parts;
         if let Some(row) = RowChange::find(topic, attributes.iter().copied(), body) {
             check_key(row.key).map_err(Error::BadName)?;
         }
         let id = attributes.iter().find_map(|(name, value)| (*name == ID_ATTRIBUTE).then_some(*value));
         id.map_or(Ok(()), check_id).map_err(Error::BadName)?;
-        let sequence = self.next_sequence();
-        let timestamp_unix_ns = event.timestamp_unix_ns.unwrap_or(self.unix_ns);
         let mut encoded = Vec::new();
-        encode_event(
-            &mut encoded,
-            &EventParts { sequence, timestamp_unix_ns, priority, topic, attributes, body },
-        )?;
+        encode_event(&mut encoded, parts)?;
 
         // A duplicate uses up its sequence too.
         self.last_sequence = sequence;

@@ -229,6 +229,8 @@ fn add_event(transaction: &mut Transaction, send: SendJson) -> Result<(), String
         topic: &send.topic,
         body: &choose_bytes("body", send.body, send.body_base64)?,
         attributes: &Vec::from_iter(attributes.iter().map(|(name, value)| (name.as_str(), value.as_slice()))),
+        key: None,
+        id: None,
         priority: send.priority,
         timestamp_unix_ns: send.timestamp_unix_ns,
     };
