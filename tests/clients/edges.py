@@ -732,7 +732,8 @@ class Time(unittest.TestCase):
     def test_timers_are_listed_and_cancelled(self) -> None:
         with CLUSTER.publisher() as publisher:
             for name, hours in ("a", 3), ("b", 2), ("c", 1):
-                publisher.send_later("timed", name, after=hours * 3600, name=name, attributes={"key": name * 2})
+                old = {"key": "replaced"}
+                publisher.send_later("timed", name, after=hours * 3600, name=name, key=name * 2, attributes=old)
             publisher.cancel("timed", "b")
             now = datetime.datetime.now(datetime.UTC)
             for bad in {}, {"after": -1}, {"after": float("nan")}, {"after": 1e10}, {"after": 1, "at": now}:

@@ -47,7 +47,7 @@ class Asyncio(unittest.TestCase):
     def test_close_reports_a_call_that_is_not_stored(self) -> None:
         with self.assertRaises(tercet.IdReused), tercet.Cluster(os.environ["LEDGER"]).caller("ledger") as caller:
             caller.call("other", "1", attributes={"tercet.id": "closed"})
-            caller.send("other", "2", attributes={"tercet.id": "closed"})
+            caller.send("other", "2", id=b"closed")
 
     def test_awaited_calls_of_tables_have_their_results(self) -> None:
         async def main() -> None:
@@ -79,7 +79,7 @@ class Asyncio(unittest.TestCase):
         async def main() -> None:
             with CLUSTER.publisher() as publisher:
                 await publisher.publish_async("refused", "1", attributes={"tercet.id": "a"})
-                task = asyncio.create_task(publisher.publish_async("refused", "2", attributes={"tercet.id": "a"}))
+                task = asyncio.create_task(publisher.publish_async("refused", "2", id="a"))
                 await asyncio.sleep(0)
                 # The refusal arrives while the loop is busy.
                 publisher.publish("refused", "3")

@@ -242,7 +242,7 @@ static void check_past_deadlines(const tercet::cluster &cluster) {
     expect(!subscriber.next(late) && !consumer.next(late) && !consumer.begin(late) &&
                !consumer.begin_batch(2, late, late) && publisher.poll(late).empty(),
            "nothing has arrived");
-  publisher.send(tercet::event("late", "").with_attribute("key", "a"));
+  publisher.send(tercet::event("late", "").key("a").with_attribute("key", "replaced"));
   expect(consumer.begin_batch(2, -1ms, tercet::no_timeout)->size() == 1, "a batch waits for no more");
   consumer.commit();
   expect(subscriber.next(tercet::no_timeout)->attributes.begin()->value == "a", "the iterator has an arrow");
@@ -447,7 +447,7 @@ static void check_time(const char *servers) {
   auto publisher = cluster.anonymous_publisher();
   publisher.put_expiring("timed", "short", "2", tercet::due::at(std::chrono::system_clock::now() - 1s));
   publisher.send_later({"timed-far", "3"}, tercet::due::after(1h).named("a"));
-  publisher.send_later(tercet::event("timed-far", "4").with_attribute("key", "k"), tercet::due::after(2h).named("b"));
+  publisher.send_later(tercet::event("timed-far", "4").key("k"), tercet::due::after(2h).named("b"));
   publisher.cancel("timed-far", "a");
   publisher.publish_later({"timed-in", "5"}, tercet::due::after(0s));
   while (watcher.next(tercet::no_timeout)->kind != tercet::change_kind::put) {

@@ -208,11 +208,21 @@ struct stored_event {
 };
 
 /// An event to publish. It borrows its texts, so use it in the same expression:
-/// `publisher.send(tercet::event("orders", body).with_attribute("trace", id))`.
+/// `publisher.send(tercet::event("orders", body).key(account).id("o17"))`.
 class event {
 public:
   event(std::string_view topic, std::string_view body) : topic_(topic), body_(body) {}
 
+  /// A shared consumer handles the events of one key in order. The key replaces all attributes named "key".
+  event &key(std::string_view value) noexcept {
+    key_ = value;
+    return *this;
+  }
+  /// With an id, the cluster recognizes a repetition of the event. The id replaces all attributes named "tercet.id".
+  event &id(std::string_view value) noexcept {
+    id_ = value;
+    return *this;
+  }
   event &with_attribute(std::string_view name, std::string_view value) {
     attributes_.push_back({detail::bytes(name), detail::bytes(value)});
     return *this;
@@ -230,14 +240,34 @@ public:
 
   /// Calls a C function that sends events.
   template <class Send> int apply(Send &&send) const {
+    std::vector<tercet_attribute> merged;
+    if (key_ || id_) merged = merge_attributes();
+    const auto &all = merged.empty() ? attributes_ : merged;
     tercet_options options = options_;
-    options.attributes = attributes_.data();
-    options.attribute_count = attributes_.size();
+    options.attributes = all.data();
+    options.attribute_count = all.size();
     return detail::check(send(detail::bytes(topic_), detail::bytes(body_), &options));
   }
 
 private:
+  /// The key and the id come first, as in the other languages.
+  std::vector<tercet_attribute> merge_attributes() const {
+    constexpr std::string_view key_name = "key";
+    constexpr std::string_view id_name = "tercet.id";
+    std::vector<tercet_attribute> merged;
+    merged.reserve(attributes_.size() + 2);
+    if (key_) merged.push_back({detail::bytes(key_name), detail::bytes(*key_)});
+    if (id_) merged.push_back({detail::bytes(id_name), detail::bytes(*id_)});
+    for (const tercet_attribute &given : attributes_) {
+      const std::string_view name = detail::view(given.name);
+      const bool is_replaced = (key_ && name == key_name) || (id_ && name == id_name);
+      if (!is_replaced) merged.push_back(given);
+    }
+    return merged;
+  }
+
   std::string_view topic_, body_;
+  std::optional<std::string_view> key_, id_;
   std::vector<tercet_attribute> attributes_;
   tercet_options options_{};
 };

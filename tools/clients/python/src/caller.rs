@@ -99,37 +99,43 @@ impl Caller {
 
 #[pymethods]
 impl Caller {
-    /// Sends a call, and waits for its reply. With the attribute `tercet.id`, a repetition gets the same reply.
+    /// Sends a call, and waits for its reply. With an `id`, a repetition gets the same reply.
     ///
     /// After `NotAcknowledged`, the service may still apply the call, so repeat it only with an id.
-    #[pyo3(signature = (topic, body, *, attributes=None, priority=0, timestamp_ns=None))]
+    #[pyo3(signature = (topic, body, *, key=None, id=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn call(
         &self,
         py: Python<'_>,
         topic: &str,
         body: Data<'_>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Reply> {
         let caller = self.get()?;
-        let options = Options { attributes, priority, timestamp_ns };
+        let options = Options { key, id, attributes, priority, timestamp_ns };
         options.with_event(topic, &body, |event| Ok(call(py, || caller.call(event))?.into()))
     }
 
     /// For `call_async`. `None`: the window is full, and the call was not taken.
-    #[pyo3(signature = (calls, topic, body, attributes, priority, timestamp_ns) -> "_AsyncCall[Reply] | None")]
+    #[pyo3(signature = (calls, topic, body, key, id, attributes, priority, timestamp_ns) -> "_AsyncCall[Reply] | None")]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn _start_call(
         &self,
         calls: &AsyncCalls,
         topic: &str,
         body: Data<'_>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Option<AsyncCall>> {
         let caller = self.get()?;
-        Options { attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
+        Options { key, id, attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
             calls.try_start(Owner::of(self), true, || {
                 let sequence = caller.try_start_call(event).map_err(to_exception)?;
                 let caller = caller.clone();
@@ -149,19 +155,22 @@ impl Caller {
     /// Sends a call without waiting for its reply, and returns its sequence. `poll` returns the reply.
     ///
     /// Waits while too many calls have no reply.
-    #[pyo3(signature = (topic, body, *, attributes=None, priority=0, timestamp_ns=None))]
+    #[pyo3(signature = (topic, body, *, key=None, id=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn send(
         &self,
         py: Python<'_>,
         topic: &str,
         body: Data<'_>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<u64> {
         let caller = self.get()?;
         pass_on(py, None)?;
-        Options { attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
+        Options { key, id, attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
             loop {
                 // Beside a busy thread, it takes milliseconds to get the global lock again. So only a call that waits releases it.
                 if let Some(sequence) = caller.try_start_call(event).map_err(to_exception)? {

@@ -245,6 +245,8 @@ impl<'a, 'py> FromPyObject<'a, 'py> for Attributes<'a, 'py> {
 
 /// The optional parts of a new event.
 pub struct Options<'a, 'py> {
+    pub key: Option<Data<'a>>,
+    pub id: Option<Data<'a>>,
     pub attributes: Option<Attributes<'a, 'py>>,
     pub priority: u8,
     pub timestamp_ns: Option<u64>,
@@ -259,6 +261,8 @@ impl Options<'_, '_> {
         send: impl FnOnce(client::Event<'_>) -> PyResult<T>,
     ) -> PyResult<T> {
         let mut event = client::Event::new(topic, &body.0).with_priority(self.priority);
+        event.key = self.key.as_ref().map(|key| &*key.0);
+        event.id = self.id.as_ref().map(|id| &*id.0);
         event.timestamp_unix_ns = self.timestamp_ns;
         let Some(Attributes(attributes)) = self.attributes else { return send(event) };
         // They keep the texts and bytes.

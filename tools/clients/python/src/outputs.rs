@@ -109,16 +109,19 @@ impl Outputs {
 
     /// Adds an event. All outputs of an event together have at most 1024 events and 1 MiB. The arguments are
     /// those of `Publisher.send`.
-    #[pyo3(signature = (topic, body, *, attributes=None, priority=0, timestamp_ns=None))]
+    #[pyo3(signature = (topic, body, *, key=None, id=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn send(
         &self,
         topic: &str,
         body: Data<'_>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {
-        let options = Options { attributes, priority, timestamp_ns };
+        let options = Options { key, id, attributes, priority, timestamp_ns };
         options.with_event(topic, &body, |event| self.write(Write::Send(event, Timing::Now)))
     }
 
@@ -146,7 +149,7 @@ impl Outputs {
 
     /// Adds an event that readers get when it is due. Its timer is set together with the other outputs. The
     /// arguments are those of `Publisher.publish_later`.
-    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, key=None, id=None, attributes=None, priority=0, timestamp_ns=None))]
     #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn send_later(
         &self,
@@ -155,11 +158,13 @@ impl Outputs {
         after: Option<Delay>,
         at: Option<Time>,
         name: Option<Data<'_>>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {
-        let options = Options { attributes, priority, timestamp_ns };
+        let options = Options { key, id, attributes, priority, timestamp_ns };
         let due = due_of(after, at, name)?;
         options.with_event(topic, &body, |event| self.write(Write::Send(event, Timing::Later(&due))))
     }

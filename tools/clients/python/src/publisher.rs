@@ -54,34 +54,43 @@ impl Publisher {
     ///
     /// After `NotAcknowledged`, don't publish the event again, but call `flush`. After any other error, it
     /// was not taken. `attributes` is a mapping, or pairs of names and values.
-    #[pyo3(signature = (topic, body, *, attributes=None, priority=0, timestamp_ns=None))]
+    ///
+    /// A shared consumer handles the events of one `key` in order. With an `id`, the cluster recognizes a
+    /// repetition of the event. These two replace the attributes `key` and `tercet.id`.
+    #[pyo3(signature = (topic, body, *, key=None, id=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn publish(
         &self,
         py: Python<'_>,
         topic: &str,
         body: Data<'_>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Ack> {
         let publisher = self.get()?;
-        let options = Options { attributes, priority, timestamp_ns };
+        let options = Options { key, id, attributes, priority, timestamp_ns };
         options.with_event(topic, &body, |event| Ok(call(py, || publisher.publish(event))?.into()))
     }
 
     /// For `publish_async`. `None`: the window is full, and the event was not taken.
-    #[pyo3(signature = (calls, topic, body, attributes, priority, timestamp_ns) -> "_AsyncCall[Ack] | None")]
+    #[pyo3(signature = (calls, topic, body, key, id, attributes, priority, timestamp_ns) -> "_AsyncCall[Ack] | None")]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn _start_publish(
         &self,
         calls: &AsyncCalls,
         topic: &str,
         body: Data<'_>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Option<AsyncCall>> {
         let publisher = self.get()?;
-        Options { attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
+        Options { key, id, attributes, priority, timestamp_ns }.with_event(topic, &body, |event| {
             let mut sequence = None;
             let call = calls.try_start(Owner::of(self), true, || {
                 sequence = publisher.try_start_publish(event).map_err(to_exception)?;
@@ -109,17 +118,20 @@ impl Publisher {
     ///
     /// The event is lost if the process ends before it is acknowledged, so call `flush` or `close` later, or
     /// use `with`. Waits while too many events aren't acknowledged.
-    #[pyo3(signature = (topic, body, *, attributes=None, priority=0, timestamp_ns=None))]
+    #[pyo3(signature = (topic, body, *, key=None, id=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn send(
         &self,
         py: Python<'_>,
         topic: &str,
         body: Data<'_>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<u64> {
-        let options = Options { attributes, priority, timestamp_ns };
+        let options = Options { key, id, attributes, priority, timestamp_ns };
         options.with_event(topic, &body, |event| self.send_event(py, event, Timing::Now))
     }
 
@@ -128,7 +140,7 @@ impl Publisher {
     ///
     /// The timer fires exactly once and never early, unless it was cancelled or replaced before. It replaces a
     /// waiting timer with the same topic and `name`.
-    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, key=None, id=None, attributes=None, priority=0, timestamp_ns=None))]
     #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn publish_later(
         &self,
@@ -138,18 +150,20 @@ impl Publisher {
         after: Option<Delay>,
         at: Option<Time>,
         name: Option<Data<'_>>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Ack> {
-        let options = Options { attributes, priority, timestamp_ns };
+        let options = Options { key, id, attributes, priority, timestamp_ns };
         let due = due_of(after, at, name)?;
         let publisher = self.get()?;
         options.with_event(topic, &body, |event| Ok(call(py, || publisher.publish_later(event, due))?.into()))
     }
 
     /// Like `publish_later`, but it doesn't wait for the acknowledgement. Returns the sequence.
-    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, key=None, id=None, attributes=None, priority=0, timestamp_ns=None))]
     #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn send_later(
         &self,
@@ -159,11 +173,13 @@ impl Publisher {
         after: Option<Delay>,
         at: Option<Time>,
         name: Option<Data<'_>>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<u64> {
-        let options = Options { attributes, priority, timestamp_ns };
+        let options = Options { key, id, attributes, priority, timestamp_ns };
         let due = due_of(after, at, name)?;
         options.with_event(topic, &body, |event| self.send_event(py, event, Timing::Later(&due)))
     }

@@ -81,16 +81,19 @@ impl Transaction {
     }
 
     /// Adds an event. The arguments are those of `Publisher.send`.
-    #[pyo3(signature = (topic, body, *, attributes=None, priority=0, timestamp_ns=None))]
+    #[pyo3(signature = (topic, body, *, key=None, id=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn send(
         &mut self,
         topic: &str,
         body: Data<'_>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {
-        let options = Options { attributes, priority, timestamp_ns };
+        let options = Options { key, id, attributes, priority, timestamp_ns };
         options.with_event(topic, &body, |event| {
             self.transaction.send(event);
             Ok(())
@@ -98,7 +101,7 @@ impl Transaction {
     }
 
     /// Adds an event that readers get when it is due. The arguments are those of `Publisher.publish_later`.
-    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, attributes=None, priority=0, timestamp_ns=None))]
+    #[pyo3(signature = (topic, body, *, after=None, at=None, name=None, key=None, id=None, attributes=None, priority=0, timestamp_ns=None))]
     #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
     fn send_later(
         &mut self,
@@ -107,11 +110,13 @@ impl Transaction {
         after: Option<Delay>,
         at: Option<Time>,
         name: Option<Data<'_>>,
+        key: Option<Data<'_>>,
+        id: Option<Data<'_>>,
         attributes: Option<Attributes<'_, '_>>,
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {
-        let options = Options { attributes, priority, timestamp_ns };
+        let options = Options { key, id, attributes, priority, timestamp_ns };
         let due = due_of(after, at, name)?;
         options.with_event(topic, &body, |event| {
             self.transaction.send_later(event, due);

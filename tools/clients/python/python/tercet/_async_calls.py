@@ -27,6 +27,8 @@ async def publish_async(
     topic: str,
     body: _Data,
     *,
+    key: _Data | None = None,
+    id: _Data | None = None,
     attributes: _Attributes | None = None,
     priority: int = 0,
     timestamp_ns: int | None = None,
@@ -35,7 +37,7 @@ async def publish_async(
 
     If the task is cancelled, the event may still be stored. Don't publish it again, but call `flush`.
     """
-    return await _send(self, self._start_publish, topic, body, attributes, priority, timestamp_ns)
+    return await _send(self, self._start_publish, topic, body, key, id, attributes, priority, timestamp_ns)
 
 
 async def call_async(
@@ -44,6 +46,8 @@ async def call_async(
     topic: str,
     body: _Data,
     *,
+    key: _Data | None = None,
+    id: _Data | None = None,
     attributes: _Attributes | None = None,
     priority: int = 0,
     timestamp_ns: int | None = None,
@@ -52,7 +56,7 @@ async def call_async(
 
     If the task is cancelled, the service may still apply the call.
     """
-    return await _send(self, self._start_call, topic, body, attributes, priority, timestamp_ns)
+    return await _send(self, self._start_call, topic, body, key, id, attributes, priority, timestamp_ns)
 
 
 async def _send(
@@ -60,6 +64,8 @@ async def _send(
     start: Callable[..., _AsyncCall[_Result] | None],
     topic: str,
     body: _Data,
+    key: _Data | None,
+    id: _Data | None,
     attributes: _Attributes | None,
     priority: int,
     timestamp_ns: int | None,
@@ -69,7 +75,7 @@ async def _send(
     # An iterator could be read only once.
     if attributes is not None and not hasattr(attributes, "items"):
         attributes = list(attributes)
-    arguments = calls.native, topic, body, attributes, priority, timestamp_ns
+    arguments = calls.native, topic, body, key, id, attributes, priority, timestamp_ns
     if calls.has_queue(client) or (call := start(*arguments)) is None:
         async with calls.queue_for(client):
             while (call := start(*arguments)) is None:
