@@ -13,8 +13,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut publisher = Cluster::new(&std::env::var("TERCET_SERVERS")?)?.anonymous_publisher()?;
 
     let id = format!("shop/{customer}/{key}"); // the browser has chosen the key
-    let attributes = [("tercet.id", id.as_bytes())];
-    let ack = publisher.publish(Event::new("orders", body).with_attributes(&attributes))?;
+    let ack = publisher.publish(Event::new("orders", body).id(&id))?;
     // The same order again: nothing is stored, `is_duplicate` is true, and `offset` is that of the first event.
 
     let when = if ack.is_duplicate { "earlier" } else { "now" };

@@ -114,8 +114,7 @@ impl Service {
         }
         let body = json!(order).to_string();
         // Answer 202 only after this: until then, the order is only in the memory of this process.
-        let attributes = [("key", order.id.as_bytes())];
-        match self.publisher.publish(Event::new("orders.new", &body).with_attributes(&attributes)) {
+        match self.publisher.publish(Event::new("orders.new", &body).key(&order.id)) {
             Ok(_) => (202, "accepted".to_owned()),
             Err(error) if error.is_temporary() => {
                 eprintln!("orders_web: order {}: {error}", order.id);

@@ -43,7 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
             let is_paid = charge(&agent, &provider, &order)?;
             let topic = if is_paid { "orders.paid" } else { "orders.declined" };
-            outputs.send(Event::new(topic, event.body).with_attributes(&[("key", order.id.as_bytes())]))?;
+            outputs.send(Event::new(topic, event.body).key(&order.id))?;
             done.insert(order.id); // last, because the steps before can fail
             Ok(())
         });

@@ -98,8 +98,7 @@ impl Desk {
 
         // Rows of a state can't expire, so a timer deletes the id. This call can fail, so it comes before the work.
         let end = UNIX_EPOCH + Duration::from_secs(expiry) + GRACE;
-        let key = [("key", id.as_bytes())];
-        outputs.send_later(Event::new(FORGET, "").with_attributes(&key), Due::at(end).named(id))?;
+        outputs.send_later(Event::new(FORGET, "").key(id), Due::at(end).named(id))?;
         let execute = self.execute;
         let outcome = match catch_unwind(|| execute(id, event.body)).unwrap_or_else(|_| Err("panic".into())) {
             Ok(reply) => format!("+{reply}"),
@@ -135,9 +134,7 @@ impl Desk {
         outputs: &mut Outputs,
     ) -> Result<(), tercet::Error> {
         if seconds_left(event, expiry) > 0 {
-            let key = [("key", id.as_bytes())];
-            return outputs
-                .send_later(Event::new(FORGET, "").with_attributes(&key), Due::after(GRACE).named(id));
+            return outputs.send_later(Event::new(FORGET, "").key(id), Due::after(GRACE).named(id));
         }
         // The mark rises before the id is deleted, so no clock can make the request look new.
         while self.mark.is_none_or(|mark| mark < expiry) {
@@ -169,9 +166,9 @@ fn retry_later(
     let last_pause = parse_digits(&String::from_utf8_lossy(attribute(event, "pause")), 9);
     let pause = (2 * u64::from(last_pause.unwrap_or(0))).min(seconds_left(event, expiry)).max(1);
     let pause_text = pause.to_string();
-    let attributes = [("key", id.as_bytes()), ("pause", pause_text.as_bytes())];
+    let attributes = [("pause", pause_text.as_bytes())];
     let due = Due::after(Duration::from_secs(pause)).named(id);
-    outputs.send_later(Event::new(REQUESTS, event.body).with_attributes(&attributes), due)
+    outputs.send_later(Event::new(REQUESTS, event.body).key(id).with_attributes(&attributes), due)
 }
 
 /// Answers requests. Any number of copies can run.
@@ -272,7 +269,7 @@ impl Caller {
         if has_expired || expiry <= parse_mark(self.cluster.table(FORGOTTEN)?.get("expiry")?.as_ref()) {
             return Err(CallError::Forgotten);
         }
-        self.publisher.publish(Event::new(REQUESTS, body).with_attributes(&[("key", id.as_bytes())]))?;
+        self.publisher.publish(Event::new(REQUESTS, body).key(id))?;
         if let Ok(row) = replies.recv_timeout(self.timeout.saturating_sub(start.elapsed())) {
             return Ok(row);
         }

@@ -4,7 +4,7 @@ import tercet
 
 cluster = tercet.Cluster()
 with cluster.publisher("bank") as publisher:
-    ack = publisher.publish("transfers", "alice bob 20", attributes={"tercet.id": "bank/alice/8e03"})
+    ack = publisher.publish("transfers", "alice bob 20", id="bank/alice/8e03")
 if ack.is_duplicate:
     print("already stored")
 print(cluster.query("ledger", "bob", ack.offset))  # includes this transfer

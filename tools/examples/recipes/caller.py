@@ -99,7 +99,7 @@ class Caller:
             return b"" if row is None else row.value
         if expiry <= time.time() or expiry <= parse_mark(self.forgotten.get("expiry")):
             raise Forgotten("the id has expired; look for the result in your own records")
-        self.publisher.publish(REQUESTS, body, attributes={"key": id})
+        self.publisher.publish(REQUESTS, body, key=id)
         reply = inbox.get(timeout=max(0, deadline - time.monotonic()))
         if isinstance(reply, Exception):
             raise reply

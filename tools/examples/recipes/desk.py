@@ -49,7 +49,7 @@ class Desk:
 
         # Rows of a state can't expire, so a timer deletes the id. This call can fail, so it comes before the work.
         end = datetime.fromtimestamp(expiry + GRACE, UTC)
-        outputs.send_later(FORGET, "", at=end, name=id, attributes={"key": id})
+        outputs.send_later(FORGET, "", at=end, name=id, key=id)
         try:
             outcome = b"+" + execute(id, event.body)
         except tercet.Reject as refusal:
@@ -68,7 +68,7 @@ class Desk:
 
     def forget(self, event: tercet.Event, expiry: int, outputs: tercet.Outputs) -> None:
         if seconds_left(event, expiry) > 0:
-            outputs.send_later(FORGET, "", after=GRACE, name=event.key, attributes={"key": event.key})
+            outputs.send_later(FORGET, "", after=GRACE, name=event.key, key=event.key)
             return
         # The mark rises before the id is deleted, so no clock can make the request look new.
         while self.mark is None or self.mark < expiry:
@@ -90,8 +90,8 @@ def retry_later(event: tercet.Event, expiry: int, outputs: tercet.Outputs) -> No
     last_pause = dict(event.attributes).get("pause", b"")
     doubled = 2 * int(last_pause) if re.fullmatch(rb"[0-9]{1,9}", last_pause) else 0
     pause = max(1, min(doubled, seconds_left(event, expiry)))
-    attributes = {"key": event.key, "pause": b"%d" % pause}
-    outputs.send_later(REQUESTS, event.body, after=pause, name=event.key, attributes=attributes)
+    attributes = {"pause": b"%d" % pause}
+    outputs.send_later(REQUESTS, event.body, after=pause, name=event.key, key=event.key, attributes=attributes)
 
 
 def main() -> None:

@@ -115,7 +115,7 @@ def place(book: Book, event: tercet.Event, outputs: tercet.Outputs) -> Json:
         return {"order": event.offset, "refused": reason}
 
     if result["open"]:
-        outputs.send_later(DUE, f"{side} {price} {event.offset}", after=seconds, attributes={"key": event.key})
+        outputs.send_later(DUE, f"{side} {price} {event.offset}", after=seconds, key=event.key)
     return result
 
 
@@ -148,7 +148,7 @@ def handle(event: tercet.Event, outputs: tercet.Outputs) -> None:
     # An unchanged book stores the offset too, so that no event gets a second result.
     book.write()
     if result:
-        outputs.send(RESULTS, json.dumps(result), attributes={"key": event.key, "request": b"%d" % event.offset})
+        outputs.send(RESULTS, json.dumps(result), key=event.key, attributes={"request": b"%d" % event.offset})
 
 
 def main() -> None:

@@ -29,7 +29,7 @@ def handle(event: tercet.Event, outputs: tercet.Outputs) -> None:
     if event.topic == "orders.new":
         end = str(written + LIFETIME)
         outputs.put("open-orders", order, end)
-        outputs.send_later("orders.due", end, after=LIFETIME, name=order, attributes={"key": order})
+        outputs.send_later("orders.due", end, after=LIFETIME, name=order, key=order)
 
 
 cluster = tercet.Cluster(retry_forever=True)
@@ -37,5 +37,5 @@ cluster = tercet.Cluster(retry_forever=True)
 # So at startup, publish one event for each open order. The handler closes the order if it is overdue.
 with cluster.publisher() as publisher:
     for row in cluster.table("open-orders").list():
-        publisher.send("orders.due", "", attributes={"key": row.key})
+        publisher.send("orders.due", "", key=row.key)
 cluster.shared_consumer("expiry", ["orders.new", "orders.fill", "orders.due"], state="open-orders").run(handle)
