@@ -48,13 +48,17 @@
 pub use tercet_client::{
     Ack, Batch, Caller, Change, Client, Cluster, Committed, Consumer, ConsumerStatus, Due, DueTime, Error,
     ErrorKind, Event, Lock, Member, MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer,
-    Publisher, ReadFrom, Readable, Reject, Reply, Reset, ResetTo, Row, ServiceClient, SharedCaller,
+    Publisher, ReadFrom, Readable, Reject, Reply, Reset, ResetTo, Row, Service, ServiceClient, SharedCaller,
     SharedPublisher, StandbyProgress, StartAt, StoredEvent, Subscriber, Table, TableStatus, Timer, Timers,
-    Timing, TopicStatus, Transaction, Transactions, Waker, Watcher, WorkerStatus, arm, wait,
+    Timing, TopicStatus, Transaction, Transactions, Waker, Watcher, WorkerStatus, WriteState, arm, serve,
+    serve_version, wait,
 };
 // For the clients in other languages.
 #[doc(hidden)]
-pub use tercet_client::{LogEnd, Read, Reading, Until, Write, wait_for_clients};
+pub use tercet_client::{
+    Host as ServiceHost, LogEnd, Outcome as ServiceOutcome, Read, Reading, Task as ServiceTask, Until, Write,
+    wait_for_clients,
+};
 pub use tercet_core::base::ids::{ClusterId, Incarnation};
 pub use tercet_core::entry::Durability;
 pub use tercet_core::protocol::client::NodeRole;
@@ -65,7 +69,7 @@ pub use tercet_node::config::{Settings, SettingsBuilder};
 pub use tercet_node::lifecycle::{Node, NodeBuilder, NodeError};
 #[cfg(feature = "node")]
 pub use tercet_node::service::{
-    Difference, ReplayError, ReplaySource, Service, ServiceOutput, ServiceReply, ServiceTest, WriteState,
+    Difference, ReplayError, ReplaySource, ServiceOutput, ServiceReply, ServiceTest,
 };
 
 #[cfg(feature = "cli")]
@@ -87,6 +91,6 @@ pub use {
 /// The messages of clients and of nodes.
 #[cfg(feature = "internals")]
 pub mod protocol {
-    pub use tercet_core::protocol::{archive, client, erased, frame};
+    pub use tercet_core::protocol::{archive, child, client, erased, frame};
     pub use tercet_node::protocol::peer;
 }

@@ -29,6 +29,7 @@ mod error;
 mod exit;
 mod gateway;
 mod links;
+mod machine;
 mod producer_name;
 mod publisher;
 mod read;
@@ -76,6 +77,9 @@ pub use self::gateway::counter::{CountedPart, TopicCounter};
 #[doc(hidden)]
 pub use self::gateway::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::links::Waker;
+#[doc(hidden)]
+pub use self::machine::{AppliedOutputs, Applier, Host, Outcome, Task};
+pub use self::machine::{Service, WriteState, serve, serve_version};
 pub use self::publisher::{Ack, Caller, Committed, Event, Publisher, Reply, SharedCaller, SharedPublisher};
 #[doc(hidden)]
 pub use self::read::explain_start_beyond_end;

@@ -1,7 +1,7 @@
 //! The rules for the names of producers and consumers, which programs and administrators share.
 
 use tercet_core::base::text::shown;
-use tercet_core::entry::{DEAD_LETTER_SUFFIX, validate_name, validate_topic};
+use tercet_core::entry::{is_consumer_name, validate_name};
 
 use super::error::Error;
 
@@ -23,8 +23,7 @@ pub(super) fn check_consumer_name(name: &str) -> Result<(), Error> {
             shown(consumer)
         )));
     }
-    let is_valid = !name.is_empty() && validate_topic(&format!("{name}{DEAD_LETTER_SUFFIX}")).is_ok();
-    is_valid.ok_or_else(|| {
+    is_consumer_name(name).ok_or_else(|| {
         Error::BadName(format!(
             "bad consumer name '{}': use 1 to 243 bytes without spaces, control characters and '*'",
             shown(name)

@@ -28,6 +28,8 @@ const RETRY_NS: u64 = 10 * NS_PER_MS;
 const SILENCE_LIMIT_NS: u64 = NS_PER_S;
 /// A node begins a query within this time, or returns it.
 const QUICK: Duration = Duration::from_millis(250);
+/// A query waits this long for followers that are behind or busy.
+const FOLLOWERS_WAIT: Duration = Duration::from_secs(3);
 
 /// Asks the service that runs in the nodes. It keeps its connections, so open it once.
 ///
@@ -82,7 +84,8 @@ impl ServiceClient {
     /// With `None`, the answer includes everything that was acknowledged before this call. That needs a leader, and one more round
     /// trip. No answer is older than an earlier one of this client.
     ///
-    /// Any listed node can answer. If its service is behind, busy or has stopped, the client asks the next one. A query that a
+    /// Any listed node can answer, and followers come first, because calls wait while the leader answers. If a service is
+    /// behind, busy or has stopped, the client asks the next one. A query that a
     /// service may have begun goes to no other node, because it could hold up or end that one too.
     ///
     /// # Errors
@@ -111,6 +114,7 @@ impl ServiceClient {
             sent: None,
             has_arrived: false,
             sent_at: started,
+            leader_from: started + FOLLOWERS_WAIT.min(timeout / 2),
             not_before_ns: 0,
             refusals: Vec::new(),
             behind: None,
@@ -168,6 +172,8 @@ struct Round<'a> {
     /// The node has got that request, so its service may have begun it.
     has_arrived: bool,
     sent_at: Instant,
+    /// Until then, the leader gets the query only if no follower can.
+    leader_from: Instant,
     /// The end of the pause before the next node is asked.
     not_before_ns: u64,
     /// The servers whose services answer no queries.
@@ -207,13 +213,21 @@ impl Question for Round<'_> {
             |link: &LinkRef| self.refusals.iter().any(|refusal| refusal.server == link.server());
         let usable =
             links.ready().filter(|link| (may_use_all || links.is_listed(*link)) && !has_refused(link));
+        // Calls wait while the leader's service runs a query.
+        let spares_leader = Instant::now() < self.leader_from;
+        let is_spared = |link: &LinkRef| spares_leader && links.node_of(*link) == links.leader();
         // This takes the first usable server from `self.server` on, and wraps around at the end of the list.
-        let Some(link) = usable.min_by_key(|link| (link.server() < *self.server, link.server())) else {
+        let Some(link) =
+            usable.min_by_key(|link| (is_spared(link), link.server() < *self.server, link.server()))
+        else {
             if !links.is_connecting() && self.behind.is_none() {
                 self.result = self.refusals.first().map(|refusal| Err(refusal.error.clone()));
             }
             return;
         };
+        if is_spared(&link) && links.is_connecting() && self.sent_at.elapsed() < QUICK {
+            return;
+        }
         *self.server = link.server();
 
         let request_id = links.next_request_id();

@@ -4,6 +4,9 @@
 
 mod agreement;
 mod followers;
+mod leader;
+mod outside;
+mod results;
 mod threads;
 
 use std::error::Error as StdError;
@@ -29,6 +32,10 @@ static SAVES: AtomicU64 = AtomicU64::new(0);
 struct Program {
     panics: AtomicBool,
     hangs: AtomicBool,
+    /// It runs in its own process, which the event `crash` ends.
+    is_outside: bool,
+    /// It puts each sum into the table `sums`.
+    has_rows: bool,
     save_defect: OnceLock<SaveDefect>,
     /// It is added to each output.
     error: AtomicU64,
@@ -44,8 +51,6 @@ struct Program {
     /// It ignores events with this body.
     ignored: Option<&'static str>,
     has_hash: bool,
-    /// The next `load` takes longer than a comparison waits.
-    has_slow_load: AtomicBool,
     /// Each snapshot has other bytes.
     has_unstable_bytes: bool,
     /// Its snapshots begin with `+`, which each program can load.
@@ -81,15 +86,24 @@ impl Service for Sum {
         while self.program.hangs.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(10));
         }
+        match event.body {
+            b"crash" if self.program.is_outside => std::process::exit(9),
+            b"slow" => std::thread::sleep(Duration::from_millis(300)),
+            _ => {}
+        }
         self.program.applied.fetch_add(1, Ordering::Relaxed);
         if self.program.ignored.is_some_and(|ignored| ignored.as_bytes() == event.body) {
             return Ok(());
         }
         self.sum += str::from_utf8(event.body)?.parse::<u64>()?;
+        let shown = self.sum + self.program.error.load(Ordering::Relaxed);
+        outputs.reply(shown.to_string())?;
+        if self.program.has_rows {
+            outputs.put("sums", "all", shown.to_string())?;
+        }
         if self.program.is_quiet {
             return Ok(());
         }
-        let shown = self.sum + self.program.error.load(Ordering::Relaxed);
         for _ in 0..self.program.copies {
             outputs.send(Event::new("out", &shown.to_string()))?;
         }
@@ -106,6 +120,7 @@ impl Service for Sum {
                 }
                 vec![0xff]
             }
+            b"pid" => std::process::id().to_string().into_bytes(),
             b"large" => vec![0; 2 << 20],
             _ => self.sum.to_string().into_bytes(),
         }
@@ -141,9 +156,6 @@ impl Service for Sum {
     }
 
     fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn StdError>> {
-        if self.program.has_slow_load.swap(false, Ordering::Relaxed) {
-            std::thread::sleep(Duration::from_secs(12));
-        }
         self.sum = io::read_to_string(state)?.parse()?;
         Ok(())
     }
@@ -321,7 +333,7 @@ fn corrected_program_continues_after_a_panic() {
     nodes.read_outputs(1, 1);
     nodes.programs[0].panics.store(true, Ordering::Relaxed);
     nodes.publish(&["2"]);
-    let text = "the service stopped at offset 3 on node 1: index out of bounds; correct the program and restart the node";
+    let text = "the service stopped at offset 3 on node 1: index out of bounds; correct the program and restart it, or use `tercet service skip`";
     assert_eq!(nodes.wait_for_service(0, "stopped"), text);
     assert_eq!(nodes.ask(0, "", None).unwrap_err().to_string(), text);
     nodes.publish(&["4"]);

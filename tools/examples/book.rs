@@ -1,21 +1,18 @@
 //! An order book that answers its callers, as in `docs/ORDER_BOOK.md`.
 //!
-//! `book node FILE` runs a node with these settings. `book gateway SERVERS NAME` sends each line of its input as a request, and prints the
-//! replies. `book replay DIRECTORY` checks this build against a backup, and prints the book.
+//! `book node FILE` runs a node with these settings, and `book serve` runs the book beside a node. `book gateway SERVERS NAME` sends each
+//! line of its input as a request, and prints the replies. `book replay DIRECTORY` checks this build against a backup, and prints the book.
 
 use std::collections::{BTreeSet, HashMap};
 use std::error::Error;
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::process::ExitCode;
+use std::str::FromStr;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use tercet::{
     Change, Cluster, Event, Node, Outputs, Service, ServiceTest, Settings, StoredEvent, WriteState,
 };
-use twox_hash::XxHash3_64;
 
 /// One event can fill or cancel all orders. With this limit, its outputs stay below 64 MiB.
 const ORDERS_MAX: usize = 100_000;
@@ -23,14 +20,14 @@ const ORDERS_MAX: usize = 100_000;
 const SESSION_EXPIRY: Duration = Duration::from_secs(10);
 const USAGE: &str = "expected: buy|sell QUANTITY at PRICE, or cancel ORDER";
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy)]
 enum Side {
     Buy,
     Sell,
 }
 
 /// An order in the book. Its number is the offset of its request.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone)]
 struct Order {
     gateway: String,
     side: Side,
@@ -39,13 +36,22 @@ struct Order {
 }
 
 /// The place of an order in its queue: the best price comes first, and then the oldest order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     rank: i64,
     number: u64,
 }
 
+fn parse_number<T: FromStr>(word: &str) -> Result<T, &'static str> {
+    word.parse().ok().filter(|_| !word.starts_with('+')).ok_or(USAGE)
+}
+
 impl Order {
+    fn parse(gateway: String, side: &str, quantity: &str, price: &str) -> Result<Self, &'static str> {
+        let side = if side == "buy" { Side::Buy } else { Side::Sell };
+        Ok(Self { gateway, side, price: parse_number(price)?, open: parse_number(quantity)? })
+    }
+
     fn place(&self, number: u64) -> Place {
         let rank = match self.side {
             Side::Buy => -i64::from(self.price),
@@ -63,7 +69,7 @@ impl Order {
 }
 
 /// Matches the orders for one symbol by price, and then by time.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default)]
 pub struct Book {
     /// The gateways that hold their lock.
     sessions: BTreeSet<String>,
@@ -82,15 +88,14 @@ impl Book {
         if !self.sessions.contains(&gateway) {
             return Err(format!("'{gateway}' has no session; take its lock in the table 'sessions'").into());
         }
-        let words: Vec<&str> = str::from_utf8(event.body)?.split_whitespace().collect();
+        let request = String::from_utf8_lossy(event.body);
+        let words: Vec<&str> = request.split_ascii_whitespace().collect();
         let reply = match words[..] {
             [side @ ("buy" | "sell"), quantity, "at", price] => {
-                let side = if side == "buy" { Side::Buy } else { Side::Sell };
-                let order = Order { gateway, side, price: price.parse()?, open: quantity.parse()? };
-                self.match_order(event.offset, order, outputs)?
+                self.match_order(event.offset, Order::parse(gateway, side, quantity, price)?, outputs)?
             }
             ["cancel", number] => {
-                let number = number.parse()?;
+                let number = parse_number(number)?;
                 if self.orders.get(&number).is_none_or(|order| order.gateway != gateway) {
                     return Err(format!("'{gateway}' has no open order {number}").into());
                 }
@@ -132,8 +137,7 @@ impl Book {
         }
         let reply = format!("order {number}: filled {}, open {}", quantity - order.open, order.open);
         if order.open > 0 {
-            self.queue_of(order.side).insert(order.place(number));
-            self.orders.insert(number, order);
+            self.insert(number, order);
         }
         Ok(reply)
     }
@@ -152,6 +156,17 @@ impl Book {
             Side::Buy => &mut self.bids,
             Side::Sell => &mut self.asks,
         }
+    }
+
+    fn insert(&mut self, number: u64, order: Order) {
+        self.queue_of(order.side).insert(order.place(number));
+        self.orders.insert(number, order);
+    }
+
+    /// The whole state. The queues follow from the orders.
+    fn list_lines(&self) -> impl Iterator<Item = String> {
+        let orders = self.orders.iter().map(|(number, order)| describe_order(*number, order));
+        self.sessions.iter().map(|gateway| format!("session {gateway}\n")).chain(orders)
     }
 
     fn remove(&mut self, number: u64) {
@@ -186,9 +201,12 @@ impl Service for Book {
     fn apply(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
         match (event.topic, event.change()) {
             ("orders", _) => self.handle_request(event, outputs)?,
-            ("sessions", Some(Change::Put(row))) => drop(self.sessions.insert(String::from_utf8(row.key)?)),
+            // The saved state has one word for each name.
+            ("sessions", Some(Change::Put(row))) if row.key.iter().all(u8::is_ascii_graphic) => {
+                self.sessions.insert(String::from_utf8(row.key)?);
+            }
             ("sessions", Some(Change::Delete { key, .. })) => {
-                self.end_session(str::from_utf8(&key)?, outputs)?
+                self.end_session(&String::from_utf8_lossy(&key), outputs)?
             }
             _ => {}
         }
@@ -203,21 +221,34 @@ impl Service for Book {
     }
 
     fn hash(&self) -> Option<u64> {
-        // A sum doesn't depend on the order of the `HashMap`. The queues follow from the orders.
-        let orders = self.orders.iter().map(|(number, order)| describe_order(*number, order));
-        let parts = orders.chain(self.sessions.iter().cloned());
-        Some(parts.map(|part| XxHash3_64::oneshot(part.as_bytes())).fold(0, u64::wrapping_add))
+        // A sum doesn't depend on the order of the `HashMap`.
+        Some(self.list_lines().map(|line| hash_line(&line)).fold(0, u64::wrapping_add))
     }
 
     fn save(&self) -> WriteState {
         let copy = self.clone();
-        Box::new(move |out| Ok(serde_json::to_writer(out, &copy)?))
+        Box::new(move |out| copy.list_lines().try_for_each(|line| out.write_all(line.as_bytes())))
     }
 
     fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn Error>> {
-        *self = serde_json::from_reader(state)?;
+        for line in BufReader::new(state).lines() {
+            match Vec::from_iter(line?.split(' '))[..] {
+                ["session", gateway] => drop(self.sessions.insert(gateway.to_owned())),
+                ["order", number, "of", gateway, side, quantity, "at", price] => {
+                    let gateway = gateway.strip_suffix(':').ok_or("no colon")?.to_owned();
+                    self.insert(parse_number(number)?, Order::parse(gateway, side, quantity, price)?);
+                }
+                _ => return Err("this is not the state of a book".into()),
+            }
+        }
         Ok(())
     }
+}
+
+/// FNV-1a, which has the same values in each build and language.
+fn hash_line(line: &str) -> u64 {
+    line.bytes()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 /// Sends each line as a request, and prints its reply. The book cancels the gateway's orders when this ends.
@@ -246,13 +277,7 @@ pub fn run_gateway(
 
 fn run_node(file: &str) -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let node =
-        Node::builder(Settings::from_file(file)?).format_if_new().service("book", Book::default).start()?;
-    while signals.pending().next().is_none() && !node.has_stopped() {
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    Ok(node.stop()?)
+    Ok(Node::builder(Settings::from_file(file)?).format_if_new().service("book", Book::default).run()?)
 }
 
 fn main() -> ExitCode {
@@ -265,6 +290,7 @@ fn run() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
         [command, file] if command == "node" => run_node(file),
+        [command] if command == "serve" => Ok(tercet::serve(Book::default())?),
         [command, servers, name] if command == "gateway" => {
             run_gateway(&Cluster::new(servers)?, name, io::stdin().lock(), io::stdout())
         }
@@ -272,7 +298,10 @@ fn run() -> Result<(), Box<dyn Error>> {
             let mut book = ServiceTest::replay("book", Book::default, directory, ..)?;
             Ok(io::stdout().write_all(&book.query(""))?)
         }
-        _ => Err("usage: book node FILE, book gateway SERVERS NAME, or book replay DIRECTORY".into()),
+        _ => {
+            Err("usage: book node FILE, book serve, book gateway SERVERS NAME, or book replay DIRECTORY"
+                .into())
+        }
     }
 }
 

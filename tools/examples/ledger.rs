@@ -6,10 +6,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::process::ExitCode;
-use std::time::Duration;
 
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use tercet::{Cluster, Event, Node, Outputs, Service, Settings, StoredEvent};
 
 #[derive(Default)]
@@ -58,13 +55,8 @@ impl Service for Ledger {
 
 fn run_node(file: &str) -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let settings = Settings::from_file(file)?;
-    let node = Node::builder(settings).format_if_new().service("ledger", Ledger::default).start()?;
-    while signals.pending().next().is_none() && !node.has_stopped() {
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    Ok(node.stop()?)
+    let node = Node::builder(Settings::from_file(file)?).format_if_new();
+    Ok(node.service("ledger", Ledger::default).service_version("1.0").run()?)
 }
 
 fn main() -> ExitCode {

@@ -13,12 +13,13 @@ use std::time::Duration;
 use clap::Args;
 use signal_hook::iterator::Signals;
 use tempfile::TempDir;
-use tercet_client::Cluster;
+use tercet_client::{Cluster, check_service_name};
 use tercet_core::base::ids::NodeId;
 use tercet_core::base::limits::NODES_MAX;
 use tercet_core::base::shell::shell_word;
 use tercet_core::base::units::counted;
 use tercet_node::config::Sources;
+use tercet_node::settings::ServiceCommand;
 
 use crate::args::node::check_new_dir;
 use crate::local::certs::{DAY, Holder, create};
@@ -47,7 +48,10 @@ pub struct DevOptions {
     /// Accept only programs with a certificate. The directory `certs` in the data directory gets them
     #[arg(long)]
     pub tls: bool,
-    /// Run your own program for each node, such as one with a service. {} stands for the node's settings file: -- ./ledger node {}
+    /// Each node runs COMMAND as the service with this name, in a process of its own: --service book -- ./book serve
+    #[arg(long, value_name = "NAME", requires = "command")]
+    pub service: Option<String>,
+    /// Without --service: your own program for each node. {} stands for the node's settings file: -- ./ledger node {}
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<String>,
 }
@@ -55,8 +59,11 @@ pub struct DevOptions {
 const PEER_PORT_DISTANCE: u16 = 100;
 
 pub fn run(options: &DevOptions) -> Outcome {
-    let program = options.command.split_first().map(|(path, arguments)| Program::new(path, arguments));
-    let program = program.transpose()?;
+    options.service.as_deref().map(check_service_name).transpose()?;
+    let service =
+        options.service.clone().map(|name| ServiceCommand { name, command: options.command.clone() });
+    let own_node = options.command.split_first().filter(|_| service.is_none());
+    let program = own_node.map(|(path, arguments)| Program::new(path, arguments)).transpose()?;
     let mut signals = stop_signals()?;
     let temporary = match &options.data_dir {
         Some(_) => None,
@@ -92,6 +99,7 @@ pub fn run(options: &DevOptions) -> Outcome {
         quiet: false,
         certs: certs.clone(),
         program,
+        service,
         flags: &[],
     };
     let mut cluster = NodeProcesses::start(&plan)?;

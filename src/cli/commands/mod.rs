@@ -123,7 +123,7 @@ pub enum Command {
     Kafka(KafkaOptions),
     /// Transfer leadership to another node
     Transfer(TransferOptions),
-    /// Take a snapshot of the service that the nodes run
+    /// Manage the service that the nodes run, or replay it
     Service {
         #[command(subcommand)]
         command: ServiceCommand,

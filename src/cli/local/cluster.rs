@@ -20,6 +20,7 @@ use tercet_node::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_
 use tercet_node::host::cores::{confine, join_cores};
 use tercet_node::host::node_process::{NodeProcess, POLL_INTERVAL, append_to, node_command};
 use tercet_node::host::ports::free_addresses;
+use tercet_node::settings::ServiceCommand;
 use tercet_node::settings::ThreadSettings;
 
 use crate::terminal::exit::{FAILED, Failure, UNAVAILABLE};
@@ -79,6 +80,8 @@ pub struct Plan {
     pub certs: Option<PathBuf>,
     /// `None`: each node is a `tercet node`.
     pub program: Option<Program>,
+    /// Each node runs it in a process of its own.
+    pub service: Option<ServiceCommand>,
     /// More arguments of `tercet node`.
     pub flags: &'static [&'static str],
 }
@@ -174,6 +177,7 @@ impl NodeProcesses {
             quiet: true,
             certs: None,
             program: None,
+            service: None,
             flags,
         };
         let mut cluster = Self::start_on(&plan, cores)?;
@@ -286,6 +290,7 @@ fn prepare_node(
     // This process reads the nodes' logs as text. The nodes can't share one HTTP port, so they get none.
     settings.log_format = LogFormat::Text;
     settings.http.listen = None;
+    settings.services = Vec::from_iter(plan.service.clone());
     if let Some(certs) = &plan.certs {
         settings.security.tls_cert = Some(certs.join(format!("node-{}.pem", own.id)));
     }

@@ -1,19 +1,22 @@
-//! Asks the nodes to compare the states of their services, and perhaps to store a snapshot.
+//! The requests of an operator for the service: to compare its states, to store a snapshot, and orders.
 //!
 //! The request names what the state must include, and is repeated until the leader has such a result. So an election loses nothing.
 
 use tercet_core::base::ids::{LogIndex, NodeId};
-use tercet_core::protocol::client::{ClientMessage, CompareOutcome, CompareRequest, ServerMessage};
+use tercet_core::protocol::client::{
+    ClientMessage, CompareOutcome, CompareRequest, ServerMessage, ServiceOrder,
+};
 
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::requests::single::{Requester, Verdict};
+use crate::service::check_service_name;
 
 #[doc(hidden)]
 pub struct ComparedStates {
     /// The last event that the states include.
     pub offset: u64,
-    /// The nodes that had the majority's state. Empty: there was no majority.
+    /// The nodes that had the majority's state.
     pub agreed: Vec<u16>,
 }
 
@@ -39,12 +42,29 @@ impl Cluster {
             trusted: trusted.map(NodeId),
         })
     }
+
+    /// Waits until the order is carried out. Returns the offset of the service's first event.
+    #[doc(hidden)]
+    pub fn order_service(&self, name: &str, order: ServiceOrder) -> Result<u64, Error> {
+        check_service_name(name)?;
+        let mut requester = Requester::new(self)?;
+        Ok(requester
+            .ask_service(|request_id| ClientMessage::OrderService { request_id, name, order })?
+            .offset)
+    }
 }
 
 impl Requester {
     fn compare_states(&mut self, request: CompareRequest) -> Result<ComparedStates, Error> {
+        self.ask_service(|request_id| ClientMessage::CompareStates { request_id, request })
+    }
+
+    fn ask_service<'a>(
+        &mut self,
+        request: impl Fn(u64) -> ClientMessage<'a>,
+    ) -> Result<ComparedStates, Error> {
         self.ask(
-            |request_id, _| ClientMessage::CompareStates { request_id, request },
+            |request_id, _| request(request_id),
             |answer| {
                 let ServerMessage::StatesCompared { outcome, .. } = answer else { return None };
                 Some(match outcome {

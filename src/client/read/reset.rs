@@ -10,6 +10,7 @@ use std::time::UNIX_EPOCH;
 
 use tercet_core::base::ids::Offset;
 use tercet_core::base::shell::reset_command;
+use tercet_core::base::status::TextKind;
 use tercet_core::base::text::shown;
 use tercet_core::entry::{PARTITIONS, Passing, Span, Stored, TopicFilter, consumer_of};
 use tercet_core::protocol::archive::StoredAnswer;
@@ -151,6 +152,9 @@ impl Cluster {
             let text = new_filter.as_ref().map_or(&*stored.filter, Filter::text);
             self.check_rows_are_stored(consumer, &Filter::parse(&Vec::from_iter(text.split(' ')))?, table)?;
         }
+        if !rebinds && moves.iter().all(|it| it.to.is_none()) {
+            self.refuse_service(name)?;
+        }
         let goes_back = moves.iter().any(|it| it.to.is_some_and(|to| to < it.from));
         let may_rewind = goes_back && !table.is_empty();
         if may_rewind && !reset.is_forced && self.has_rows(table)? {
@@ -183,6 +187,18 @@ impl Cluster {
             lowest = lowest.min(to.unwrap_or(from));
         }
         Ok(lowest)
+    }
+
+    /// The leader refuses to move a service. But a reset that moves nothing sends no request, and would seem to have worked.
+    fn refuse_service(&self, name: &str) -> Result<(), Error> {
+        let mut statuses = self.status().into_iter().flatten().filter_map(|(_, status)| status.ok());
+        if statuses.any(|status| status.find_text(TextKind::ServiceName) == Some(name)) {
+            let text = format!(
+                "'{name}' is a service, which a reset doesn't continue; use `tercet service restart` or `tercet service skip`"
+            );
+            return Err(Error::NeedsChoice { text });
+        }
+        Ok(())
     }
 
     /// What a consumer at this position misses with the new filter, a line for each of the first topics.

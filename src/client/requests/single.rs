@@ -14,7 +14,7 @@ use tercet_core::base::text::shown;
 use tercet_core::protocol::archive::ArchiveQuestion;
 use tercet_core::protocol::client::{
     ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer, Purpose,
-    RequestErrorCode, ServerMessage, TransferOutcome,
+    RequestErrorCode, ServerMessage, ServiceOrder, TransferOutcome,
 };
 
 use crate::cluster::Cluster;
@@ -200,6 +200,7 @@ where
                 let first = links.only_server().or(to_leader).filter(|_| !self.is_repeated);
                 first.or_else(|| links.ready().nth(turn))
             }
+            ClientMessage::OrderService { order: ServiceOrder::Restart { node }, .. } => links.of_node(*node),
             _ if leader.is_none() => None,
             // A backup first asks a follower, to spare the leader. A follower can be behind or removed, so a retry asks the leader.
             ClientMessage::Copy { .. } if !self.is_repeated => to_chosen

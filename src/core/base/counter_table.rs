@@ -210,6 +210,10 @@ macro_rules! counter_table {
                 service_transfers = "service_transfers",
                 service_agreement: u64 = "service_agreement",
                 service_was_outvoted: bool = "service_was_outvoted",
+                service_slowest_ms: u64 = "service_slowest_ms",
+                service_slowest_offset: u64 = "service_slowest_offset",
+                service_cannot_save: bool = "service_cannot_save",
+                service_restarts: u64 = "service_restarts",
                 service_comparisons = "service_comparisons",
             }
 

@@ -88,19 +88,25 @@ pub enum Agreement {
     Unknown = 0,
     /// A majority of the voters had the same state.
     Majority = 1,
-    /// No majority had equal bytes, and the service has no `hash`.
-    NotComparable = 2,
-    /// No majority had the same `hash`.
+    /// No majority had the same `hash`, or without it the same bytes.
     Split = 3,
 }
 
 impl Agreement {
-    pub fn from_code(code: u64) -> Self {
-        let all = [Self::Majority, Self::NotComparable, Self::Split];
-        all.into_iter().find(|agreement| *agreement as u64 == code).unwrap_or_default()
+    /// Release 0.6 shows 2 for different bytes.
+    pub const fn from_code(code: u64) -> Self {
+        match code {
+            1 => Self::Majority,
+            2 | 3 => Self::Split,
+            _ => Self::Unknown,
+        }
     }
 
     pub const fn name(self) -> &'static str {
-        ["unknown", "majority", "not_comparable", "split"][self as usize]
+        match self {
+            Self::Unknown => "unknown",
+            Self::Majority => "majority",
+            Self::Split => "split",
+        }
     }
 }

@@ -24,6 +24,7 @@ use super::header::{
 use super::id_rules::IdRules;
 use super::log_history::{JUMPS_SINCE, LogHistory, ORIGINS_SINCE};
 use super::names::{decode_name, validate_name};
+use super::skips::{SKIPS_SINCE, Skips};
 use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::durability::Durability;
@@ -122,6 +123,8 @@ pub struct Configuration {
     pub history: Arc<LogHistory>,
     /// Set while the rule for `*` is the one that a restore has added. `None` before cluster version 10.
     pub restore_rule: Option<RestoreRule>,
+    /// Empty before cluster version 11.
+    pub skips: Skips,
 }
 
 layout! {
@@ -219,6 +222,9 @@ impl Configuration {
         }
         if self.cluster_version < ID_TIMES_SINCE && self.id_rules.rules.iter().any(|it| it.age_ns.is_none()) {
             return Err(EntryError::Malformed("a rule for ids has no time"));
+        }
+        if self.cluster_version < SKIPS_SINCE && !self.skips.is_empty() {
+            return Err(EntryError::Malformed("this cluster version has no skips"));
         }
         self.id_rules.check()?;
         self.history.check()?;
@@ -333,6 +339,9 @@ impl Configuration {
             out.extend(self.restore_rule.iter().flat_map(RestoreRule::encode));
             self.id_rules.encode(out);
         }
+        if self.cluster_version >= SKIPS_SINCE {
+            self.skips.encode(out);
+        }
         if self.entry_version() >= ENTRY_VERSION_ADDRESSES {
             for member in self.members() {
                 let addresses = self.addresses.get(&member.node_id);
@@ -368,6 +377,7 @@ impl Configuration {
             Some(_) => return Err(EntryError::OutOfRange("has_restore_rule")),
         };
         let id_rules = has_history.then(|| IdRules::parse(&mut reader)).transpose()?;
+        let skips = (u32::from(version) >= SKIPS_SINCE).then(|| Skips::parse(&mut reader)).transpose()?;
 
         let mut addresses = BTreeMap::new();
         if version >= ENTRY_VERSION_ADDRESSES {
@@ -406,6 +416,7 @@ impl Configuration {
             archive: Arc::new(ArchiveRules { inherited, older_before, ..archive.unwrap_or_default() }),
             history: Arc::new(history.unwrap_or_default()),
             restore_rule,
+            skips: skips.unwrap_or_default(),
         };
         if configuration.entry_version() != version {
             return Err(EntryError::Malformed("the entry's version does not fit its configuration"));

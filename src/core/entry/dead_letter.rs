@@ -15,6 +15,11 @@ use crate::base::layout::layout;
 
 /// The topic of a dead letter is the name of its consumer with this suffix.
 pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
+
+/// The name of a consumer or a service must leave room for the topic of its dead letters.
+pub fn is_consumer_name(name: &str) -> bool {
+    !name.is_empty() && super::names::validate_topic(&format!("{name}{DEAD_LETTER_SUFFIX}")).is_ok()
+}
 /// The table with this prefix and a consumer's name has a row for each dead letter that was retried.
 pub const RETRIES_PREFIX: &str = "tercet.retry.";
 /// The topic of the original event.

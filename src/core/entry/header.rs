@@ -79,6 +79,8 @@ pub enum EntryKind {
     BeginTables = 10,
     /// The nodes compare the states of their services.
     Compare = 11,
+    /// No body. The nodes compare the replies of their services.
+    Tick = 12,
 }
 
 impl EntryKind {
@@ -107,6 +109,7 @@ impl EntryKind {
             9 => Ok(Self::DeleteProducer),
             10 => Ok(Self::BeginTables),
             11 => Ok(Self::Compare),
+            12 => Ok(Self::Tick),
             8 => Err(EntryError::ReservedKind(code)),
             _ => Err(EntryError::UnknownKind(code)),
         }

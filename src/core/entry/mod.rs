@@ -44,6 +44,7 @@ mod row_time;
 mod seal;
 mod service_state;
 mod signature;
+mod skips;
 mod topic_counts;
 mod trace;
 mod trim;
@@ -70,7 +71,7 @@ pub use configuration::{
 pub use content::{SumMark, sum_input};
 pub use dead_letter::{
     BLANK_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, INCOMPLETE_LETTER, LETTER_ERROR_ATTRIBUTE,
-    LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, RETRIES_PREFIX, Replay, Retry,
+    LETTER_OFFSET_ATTRIBUTE, LETTER_TOPIC_ATTRIBUTE, RETRIES_PREFIX, Replay, Retry, is_consumer_name,
 };
 pub use error::EntryError;
 pub use event::{
@@ -108,12 +109,13 @@ pub use row_time::{
 pub use seal::{
     SealContext, WholeConfiguration, encode_advance, encode_begin_tables, encode_comparison,
     encode_configuration, encode_delete_producer, encode_noop, encode_open_producer, encode_state_part,
-    encode_trim,
+    encode_tick, encode_trim,
 };
 pub use service_state::{
-    COMPARISONS_SINCE, Comparison, Proof, REPLY_ATTRIBUTE, STATE_PART_BYTES_MAX, StatePart,
+    COMPARISONS_SINCE, Comparison, Proof, REPLY_ATTRIBUTE, STATE_PART_BYTES_MAX, StatePart, TICKS_SINCE,
 };
 pub use signature::Signature;
+pub use skips::{SKIPS_MAX, SKIPS_SINCE, Skips};
 pub use topic_counts::{ArchivedTopic, ArchivedTopics, CopiedList, Place, TopicCounts, TopicRow};
 pub use trace::{TRACEPARENT_ATTRIBUTE, TRACESTATE_ATTRIBUTE, Trace};
 pub use trim::{LogBase, LogStart};

@@ -221,6 +221,11 @@ pub fn encode_state_part(context: &SealContext, part: &StatePart, bytes: &[u8]) 
     finish(buffer, EntryKind::ServiceState, 0, context)
 }
 
+/// An entry at which the nodes compare the replies of their services.
+pub fn encode_tick(context: &SealContext) -> Entry {
+    finish(start(0), EntryKind::Tick, 0, context)
+}
+
 /// An entry at which the nodes compare the states of their services.
 pub fn encode_comparison(context: &SealContext, comparison: &Comparison) -> Entry {
     let mut buffer = start(Comparison::BYTES);

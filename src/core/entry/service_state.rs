@@ -11,6 +11,8 @@ use crate::base::layout::layout;
 
 /// The first cluster version in which nodes compare the states of a service, and clients can call it.
 pub const COMPARISONS_SINCE: u32 = 10;
+/// The first cluster version with `tick` entries.
+pub const TICKS_SINCE: u32 = 11;
 /// Marks an event as a call. Its value is the first sequence whose reply the caller lacks, in decimal digits.
 pub const REPLY_ATTRIBUTE: &str = "tercet.reply";
 /// Most bytes of the state in one entry.
@@ -73,7 +75,7 @@ pub enum Proof {
     NotCompared = 0,
     /// A majority of the voters had this state, or an operator has trusted it.
     Agreed = 1,
-    /// No majority had equal bytes. So each node restarts from its own snapshot, if it has one.
+    /// No majority had equal bytes. Only release 0.6 writes such snapshots.
     Unproven = 2,
 }
 
@@ -107,11 +109,11 @@ layout! {
     pub struct Comparison {
         /// The service's producer id.
         pub id: ProducerId, from 1;
-        /// This node writes its copy to the log, and each node that copies keeps a file. 0: nothing is stored.
+        /// This node writes its copy to the log. 0: nothing is stored.
         pub saver: NodeId;
         /// Only this node copies, to try whether `save` works. 0: the comparison is no trial.
         pub only: NodeId;
-        /// This node doesn't copy. 0: no node is left out.
+        /// This node neither copies nor hashes. 0: no node is left out.
         pub except: NodeId;
         /// 1: only the saver copies, because hashes decide.
         pub is_by_hash: bool;

@@ -71,6 +71,7 @@ pub(super) fn configuration() -> Configuration {
         archive: Default::default(),
         history: Default::default(),
         restore_rule: None,
+        skips: Default::default(),
         voters: vec![member(1), member(2), member(3)],
         learners: vec![member(9)],
         standbys: Default::default(),

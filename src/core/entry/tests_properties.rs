@@ -190,6 +190,7 @@ proptest! {
             archive: Default::default(),
             history: Default::default(),
             restore_rule: None,
+skips: Default::default(),
             voters: voters.to_vec(),
             learners: learners.to_vec(),
             standbys: Default::default(),

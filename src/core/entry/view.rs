@@ -168,7 +168,7 @@ impl<'a> EntryView<'a> {
     /// Checks the contents of an entry of any kind.
     pub fn check_contents(&self) -> Result<(), EntryError> {
         match self.header.kind {
-            EntryKind::Noop | EntryKind::BeginTables => Ok(()),
+            EntryKind::Noop | EntryKind::BeginTables | EntryKind::Tick => Ok(()),
             EntryKind::Events => self.events().map(|_| ()),
             EntryKind::Configuration => self.configuration().map(|_| ()),
             EntryKind::OpenProducer => self.open_producer().map(|_| ()),

@@ -6,3 +6,7 @@ pub const STAGES: [&str; 5] =
 pub const ALL_STAGES: &str = "stage_total";
 pub const DISK_FLUSH: &str = "disk_flush";
 pub const PEER_ROUND_TRIP: &str = "peer_round_trip";
+pub const SERVICE_WAIT: &str = "service_wait";
+pub const SERVICE_APPLY: &str = "service_apply";
+pub const SERVICE_QUERY: &str = "service_query";
+pub const SERVICE_PAUSE: &str = "service_pause";

@@ -2,6 +2,7 @@
 //!
 //! - [`frame`]: the frame around every message, its checksum, and the parts that both handshakes share
 //! - [`client`]: messages between clients and nodes; independent of Raft
+//! - [`child`]: messages between a node and the process of its service
 //! - [`archive`]: the parts that concern the archive
 //! - `previous`: the forms of the previous release, for connections that use its protocol
 //!
@@ -9,6 +10,7 @@
 //! Each message has exactly one encoding in the current protocol. `docs/internals/NETWORK_PROTOCOL.md` has the rules across messages.
 
 pub mod archive;
+pub mod child;
 pub mod client;
 #[cfg(feature = "server")]
 pub mod erased;

@@ -43,6 +43,7 @@ impl Protocol {
             ClientMessage::AskArchive { question: ArchiveQuestion::Origin { .. }, .. } => {
                 "records no restores"
             }
+            ClientMessage::OrderService { .. } => "takes no orders for its service",
             ClientMessage::AwaitAnswers { .. } => "answers only as leader",
             _ => return None,
         };

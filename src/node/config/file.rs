@@ -3,12 +3,13 @@
 //! Each value keeps its line number, so that a later error can point to the line.
 
 use tercet_core::base::text::shown;
+use tercet_core::entry::is_consumer_name;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::ConfigError;
 use super::raw::{Field, Fields, RawNode, RawSettings};
-use crate::settings::{RawValue, SECTIONS, TOP_ROWS};
+use crate::settings::{RawValue, SECTIONS, ServiceCommand, TOP_ROWS};
 
 /// The name and the text of the file.
 #[derive(Clone, Copy)]
@@ -30,6 +31,9 @@ impl<'a> File<'a> {
             };
             raw.nodes = nodes.iter().map(|node| self.read_node(node)).collect::<Result<_, _>>()?;
         }
+        if let Some(services) = table.remove("services") {
+            raw.services = self.read_services(&services)?;
+        }
         for section in SECTIONS {
             if let Some(value) = table.remove(section.name) {
                 let keys: Vec<&str> = section.rows.iter().map(|row| row.key).collect();
@@ -38,9 +42,40 @@ impl<'a> File<'a> {
         }
         // Only top-level keys are left. `nodes` and the sections are listed so that the error for an unknown key names them too.
         let sections = SECTIONS.iter().map(|section| section.name);
-        let keys: Vec<&str> = TOP_ROWS.iter().map(|row| row.key).chain(["nodes"]).chain(sections).collect();
+        let keys: Vec<&str> =
+            TOP_ROWS.iter().map(|row| row.key).chain(["nodes", "services"]).chain(sections).collect();
         raw.fields.extend(self.read_fields(&table, &keys)?);
         Ok(raw)
+    }
+
+    fn read_services(self, services: &Spanned<DeValue<'_>>) -> Result<Vec<ServiceCommand>, ConfigError> {
+        match services.get_ref().as_array().map(|services| &services[..]) {
+            None => Err(self.error(services.span().start, "write `[[services]]` with two brackets")),
+            Some([_, second, ..]) => Err(self.error(second.span().start, "a cluster has only one service")),
+            Some(services) => services.iter().map(|service| self.read_service(service)).collect(),
+        }
+    }
+
+    fn read_service(self, service: &Spanned<DeValue<'_>>) -> Result<ServiceCommand, ConfigError> {
+        let table = self.table(service)?;
+        self.read_fields(table, &["name", "command"])?;
+        let value_of = |key: &str| table.get(key).map(Spanned::get_ref);
+        let to_text = |word: &Spanned<DeValue<'_>>| word.get_ref().as_str().map(str::to_owned);
+        let name = value_of("name").and_then(DeValue::as_str);
+        let words = value_of("command")
+            .and_then(DeValue::as_array)
+            .and_then(|words| words.iter().map(to_text).collect::<Option<Vec<_>>>());
+        let Some((name, command)) = name.zip(words.filter(|words| !words.is_empty())) else {
+            let problem = "a service needs a name and a command, such as name = \"book\" and command = [\"/usr/bin/book\", \"--fast\"]";
+            return Err(self.error(service.span().start, problem));
+        };
+        if !is_consumer_name(name) {
+            return Err(self.error(
+                service.span().start,
+                "bad service name: use 1 to 243 bytes without spaces, control characters and '*'",
+            ));
+        }
+        Ok(ServiceCommand { name: name.to_owned(), command })
     }
 
     fn read_node(self, node: &Spanned<DeValue<'_>>) -> Result<RawNode, ConfigError> {

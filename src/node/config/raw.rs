@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::settings::ServiceCommand;
 use crate::settings::{RawValue, rows};
 
 /// The prefix of our environment variables.
@@ -58,9 +59,10 @@ impl RawNode {
 pub(super) struct RawSettings {
     /// The path of the file, or 'settings' if there is none. Used in errors about missing keys.
     pub(super) source: String,
-    /// All keys except `nodes`.
+    /// All keys except `nodes` and `services`.
     pub(super) fields: Fields,
     pub(super) nodes: Vec<RawNode>,
+    pub(super) services: Vec<ServiceCommand>,
 }
 
 impl RawSettings {

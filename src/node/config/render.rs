@@ -25,6 +25,13 @@ impl Settings {
             let peer = &node.peer;
             out += &format!("\n[[nodes]]\nid = {id}\nclient = \"{client}\"\npeer = \"{peer}\"\n");
         }
+        for service in &self.services {
+            let name = toml::Value::from(service.name.as_str());
+            out += &format!(
+                "\n[[services]]\nname = {name}\ncommand = {}\n",
+                toml::Value::from(service.command.clone())
+            );
+        }
         for section in SECTIONS {
             let rows = write_rows(section.rows);
             if !rows.is_empty() {

@@ -148,6 +148,7 @@ impl Settings {
             archive: Default::default(),
             history: Default::default(),
             restore_rule: None,
+            skips: Default::default(),
             voters: self.nodes.iter().map(member).collect(),
             learners: Vec::new(),
             standbys: Default::default(),

@@ -3,9 +3,7 @@
 use std::error::Error;
 use std::io::Read;
 
-use tercet_client::{Outputs, StoredEvent};
-
-use crate::service::{Service, WriteState};
+use tercet_client::{Outputs, Service, StoredEvent, WriteState};
 
 /// Replies to each call with the beginning of its body, as the service in `perf/aeron` does.
 #[derive(Default)]

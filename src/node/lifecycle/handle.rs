@@ -15,6 +15,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use findshlibs::{IterationControl, SharedLibrary, TargetSharedLibrary};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 
 use super::monitor::Monitor;
 use super::notify::ServiceManager;
@@ -22,6 +24,7 @@ use super::{NodeFailure, RunningNode, StartReport, UnconfirmedTail, format};
 use crate::agent::service::ServicePlan;
 use crate::config::{ConfigError, Settings, SettingsBuilder};
 use crate::log::{Disk, LOST_AND_FOUND, RealDisk};
+use crate::runtime::plan_process;
 
 /// How often the supervisor checks the node.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -192,12 +195,34 @@ impl NodeBuilder {
         self.start_on(RealDisk)
     }
 
+    /// Runs the node until the process gets SIGTERM or SIGINT, and then [stops](Node::stop) it. The process ignores these signals from
+    /// then on, so return from `main` afterwards.
+    ///
+    /// # Errors
+    /// Those of [`start`](Self::start), or the reason if the node has stopped by itself.
+    pub fn run(self) -> Result<(), NodeError> {
+        let mut signals = Signals::new([SIGINT, SIGTERM])
+            .map_err(|error| NodeError { text: format!("cannot handle signals: {error}"), exit_code: 2 })?;
+        let node = self.start()?;
+        while signals.pending().next().is_none() && !node.has_stopped() {
+            std::thread::sleep(CHECK_INTERVAL);
+        }
+        node.stop()
+    }
+
     #[doc(hidden)]
     pub fn start_on<D: Disk + Clone + 'static>(self, disk: D) -> Result<Node, NodeError> {
         let Self { settings, formats, accepts_loss, notifies_systemd, service, service_version } = self;
-        let service = service
-            .map(|BuiltService(AssertUnwindSafe(plan))| add_version(plan?, service_version))
-            .transpose();
+        let service = match (service, settings.services.first()) {
+            (Some(_), Some(_)) => {
+                Err("a cluster has only one service; remove [[services]] from the settings of this program"
+                    .to_owned())
+            }
+            (Some(BuiltService(AssertUnwindSafe(plan))), None) => {
+                plan.and_then(|plan| add_version(plan, service_version)).map(Some)
+            }
+            (None, command) => Ok(command.map(|command| plan_process(command, &settings))),
+        };
         let service = service.map_err(|text| NodeError { text, exit_code: 2 })?;
         if formats && is_new(&settings.data_dir) {
             format(&settings)?;

@@ -51,11 +51,12 @@ use crate::agent::boot::Booted;
 use crate::agent::conductor::ConductorSettings;
 use crate::agent::connections::access::Access;
 use crate::agent::rings::control::{Control, Fatal};
-use crate::agent::service::{ServicePlan, SnapshotDirectory};
+use crate::agent::service::ServicePlan;
 use crate::config::Settings;
-use crate::log::layout::{LOCK_NAME, OWN_SNAPSHOTS_NAME};
+use crate::log::layout::LOCK_NAME;
 use crate::log::{Disk, DiskErrorKind, Identity, KnownAddresses, LogError, RealDisk};
 use crate::raft::is_unknown_tail;
+use crate::runtime::remove_old_snapshots;
 use crate::runtime::{Listeners, NodeParts, NodeThreads, ServiceThread};
 
 /// The id of the only Raft group.
@@ -200,7 +201,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         };
         if self.services[ServiceKind::Program as usize].is_none() {
             // No service would remove these files, so erased data could stay in them.
-            SnapshotDirectory(settings.data_dir.join(OWN_SNAPSHOTS_NAME)).remove_all().map_err(|error| {
+            remove_old_snapshots(&settings.data_dir).map_err(|error| {
                 NodeFailure::Mismatch(format!(
                     "cannot remove the snapshots of a service that no longer runs: {error}"
                 ))

@@ -222,7 +222,7 @@ pub const MARKS_NAME: &str = "marks";
 pub const SERVICE_NAME: &str = "service";
 /// The file in which the tables note the event that they apply.
 pub const TABLES_NAME: &str = "tables";
-/// The directory with this node's own snapshots of the service.
+/// The directory in which release 0.6 kept a node's own snapshots of the service.
 pub const OWN_SNAPSHOTS_NAME: &str = "snapshots";
 
 /// Whether this name beside the segments is that of the archive, or of its finished or unfinished marks.

@@ -7,6 +7,7 @@ mod clock;
 mod heap;
 mod idle;
 mod placement;
+mod process;
 mod runner;
 mod service;
 mod shared;
@@ -15,5 +16,6 @@ mod takeover;
 mod topology;
 
 pub use clock::OsClock;
-pub use service::ServiceThread;
+pub use process::{plan_process, start_process};
+pub use service::{ServiceThread, remove_old_snapshots};
 pub use topology::{Listeners, NodeParts, NodeThreads, RepairParts, StartError};

@@ -77,13 +77,16 @@ macro_rules! settings {
             /// All 1 to 7 nodes including this one, sorted by id.
             #[doc(hidden)]
             pub nodes: Vec<NodeAddresses>,
+            /// At most one.
+            #[doc(hidden)]
+            pub services: Vec<ServiceCommand>,
             $(#[doc(hidden)] pub $section: $Section,)+
         }
 
         impl Settings {
             /// The defaults, without nodes.
             pub(crate) fn defaults() -> Self {
-                Self { $($field: $default,)+ nodes: Vec::new(), $($section: $Section::default(),)+ }
+                Self { $($field: $default,)+ nodes: Vec::new(), services: Vec::new(), $($section: $Section::default(),)+ }
             }
         }
 

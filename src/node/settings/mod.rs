@@ -18,7 +18,9 @@ use self::format::{
     CoreOrNode, Cores, Duration, FilePath, ListenAddress, Name, OneOf, Optional, Secret, TrueOrFalse,
 };
 pub use self::format::{Format, Integer, RawValue, Size, check_port, parse_core_range};
-pub use self::types::{IdleStrategy, LogFormat, NodeAddresses, ServicePlace, ThreadingMode, Token};
+pub use self::types::{
+    IdleStrategy, LogFormat, NodeAddresses, ServiceCommand, ServicePlace, ThreadingMode, Token,
+};
 use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet_core::base::ids::NodeId;
 use tercet_core::base::limits::{
@@ -146,6 +148,8 @@ settings! {
 
     [limits] LimitSettings, "" {
         "connections_max" connections_max: u32 = 1024, Integer(1..=60_000), "client connections";
+        "service_state_bytes_max" service_state_bytes_max: u64 = 4 << 30, Size(1..=u64::MAX),
+            example "16GiB", "the state of a service in its own process, which the node copies for each snapshot; default: 4GiB";
     }
 
     [security] SecuritySettings, "accept only programs with a certificate of this cluster; see `tercet certs`" {

@@ -25,6 +25,14 @@ pub struct NodeAddresses {
     pub peer: Address,
 }
 
+/// A service that runs in its own process.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ServiceCommand {
+    pub name: String,
+    /// The program and its arguments.
+    pub command: Vec<String>,
+}
+
 /// The format of log messages on stderr.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogFormat {

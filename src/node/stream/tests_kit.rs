@@ -73,6 +73,7 @@ impl TestLog {
             archive: Default::default(),
             history: Default::default(),
             restore_rule: None,
+            skips: Default::default(),
             cluster_id: ClusterId(7),
             cluster_version: 1,
             cluster_name: "test".to_owned(),

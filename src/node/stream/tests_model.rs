@@ -108,6 +108,7 @@ impl Model {
             EntryKind::Noop
             | EntryKind::Compare
             | EntryKind::BeginTables
+            | EntryKind::Tick
             | EntryKind::ServiceState
             | EntryKind::Trim => {}
             EntryKind::Configuration => {

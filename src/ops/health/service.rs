@@ -19,6 +19,8 @@ use crate::health::Unhealthy;
 const PAGE: &str = "service-does-not-work.md";
 /// A snapshot, or the wait for outputs, is a problem if it takes longer than this.
 const LONG_MS: u64 = 10_000;
+/// The slowest entry of the last minute is shown if it took longer than this.
+const SLOW_MS: u64 = 100;
 /// The disk should have free space for this many snapshots, because the next snapshot can be larger than the last.
 pub(super) const FREE_STATES_MIN: u64 = 3;
 
@@ -104,7 +106,7 @@ fn check_agreement(status: &NodeStatus) -> Option<Finding> {
             Alert::ServiceOutvoted,
         ));
     }
-    let advice = "No snapshot counts, so the log grows. Start all nodes, or choose a state with `tercet service snapshot --trust`";
+    let advice = "No snapshot counts, so the log grows. If `save` has no fixed order, implement `hash`. Otherwise start all nodes, or choose a state with `tercet service snapshot --trust`";
     (agreement_of(status) == Agreement::Split).then(|| {
         finding("no majority has the same state of the service", advice, PAGE, Alert::ServiceStatesDiffer)
     })
@@ -230,15 +232,16 @@ pub fn describe_services(rows: &[Row]) -> Vec<String> {
         let version = status
             .find_text(TextKind::ServiceVersion)
             .map_or_else(String::new, |version| format!(", version {}", shown(version)));
+        let slowest = match status.metrics.service_slowest_ms {
+            ..=SLOW_MS => String::new(),
+            ms => format!(", took {ms} ms at offset {}", status.metrics.service_slowest_offset),
+        };
         format!(
-            "service{name} on node {}: {condition}, has applied offset {offset}{saved}{version}",
+            "service{name} on node {}: {condition}, has applied offset {offset}{saved}{version}{slowest}",
             status.node_id
         )
     };
-    let nodes = nodes.filter(|status| condition_of(status) != ServiceCondition::None);
-    let advice = "the service's states can't be compared, because their bytes differ; implement `Service::hash`, or save in a fixed order";
-    let is_advised = nodes.clone().any(|status| agreement_of(status) == Agreement::NotComparable);
-    nodes.map(describe).chain(is_advised.then(|| advice.to_owned())).collect()
+    nodes.filter(|status| condition_of(status) != ServiceCondition::None).map(describe).collect()
 }
 
 pub(super) fn service_to_json(status: &NodeStatus) -> Value {
@@ -258,6 +261,9 @@ pub(super) fn service_to_json(status: &NodeStatus) -> Value {
         "has_later_state": status.metrics.service_has_later_state,
         "saving_ms": status.metrics.service_saving_ms,
         "outputs_waiting_ms": status.metrics.service_outputs_waiting_ms,
+        "slowest_ms": status.metrics.service_slowest_ms,
+        "slowest_offset": status.metrics.service_slowest_offset,
+        "restarts": status.metrics.service_restarts,
         "problem": status.find_text(TextKind::ServiceProblem),
     })
 }

@@ -224,6 +224,15 @@ fn programs_with_tables_work() {
     wait_event(&client, "positions", "650");
 }
 
+/// Node 1 runs the book in Rust, and the others run it in C++. Each node and each child is killed in turn.
+#[test]
+fn books_in_rust_and_cpp_agree() {
+    let installed = installed();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let book = compile(installed, dir.path(), "book.cpp");
+    crate::c_and_cpp::book::trade_through_kills(&book, &installed.join("lib"));
+}
+
 #[test]
 fn mistakes_become_errors() {
     let installed = installed();

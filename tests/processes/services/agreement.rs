@@ -4,20 +4,27 @@ use serde_json::json;
 
 use super::{LIMIT, Nodes, Ordering, Program, fs, wait_for};
 
-fn quiet() -> Program {
+pub(super) fn quiet() -> Program {
     Program { is_quiet: true, ..Program::default() }
 }
 
 impl Nodes {
-    fn start_programs(settings: &str, program: impl Fn(usize) -> Program) -> Self {
+    pub(super) fn start_programs(settings: &str, program: impl Fn(usize) -> Program) -> Self {
         let mut nodes = Self::new(3, settings);
         (0..3).for_each(|at| nodes.start_program(at, Some("sum"), program(at)));
         nodes.wait_for_comparison();
         nodes
     }
 
-    fn list_sums(&self, offset: Option<u64>) -> [String; 3] {
+    pub(super) fn list_sums(&self, offset: Option<u64>) -> [String; 3] {
         [0, 1, 2].map(|at| self.ask(at, "", offset).unwrap())
+    }
+
+    /// An outvoted node refuses queries until it has the majority's state.
+    pub(super) fn wait_for_sums(&self, offset: Option<u64>, sum: &str) {
+        wait_for(sum, || {
+            (0..3).all(|at| self.ask(at, "", offset).is_ok_and(|found| found == sum)).then_some(())
+        });
     }
 
     fn restart_in_turn(&mut self, program: impl Fn(usize) -> Program) {
@@ -27,7 +34,7 @@ impl Nodes {
         }
     }
 
-    fn take_snapshot(&self, words: &[&str]) -> serde_json::Value {
+    pub(super) fn take_snapshot(&self, words: &[&str]) -> serde_json::Value {
         self.command(&[&["service", "snapshot", "--json", "--timeout", "120s"], words].concat())
             .expect_code(0)
             .json()
@@ -48,14 +55,11 @@ fn outvote_node_2(has_hash: bool, leader: u16) {
         Nodes::start_programs("", |at| Program { has_hash, ignored: (at == 1).then_some("100"), ..quiet() });
     nodes.client().transfer_leadership(leader).unwrap();
     let offset = nodes.publish(&["100"]);
-    assert_eq!(nodes.list_sums(offset), ["100", "0", "100"]);
-    // The wrong node first tests its bytes, and the check must wait for that.
-    nodes.programs[1].has_slow_load.store(!has_hash && leader == 1, Ordering::Relaxed);
     nodes
         .command(&["status", "--check-service"])
         .expect_code(1)
         .expect_line("node 2: the service was outvoted");
-    assert_eq!(nodes.list_sums(offset), ["100"; 3]);
+    nodes.wait_for_sums(offset, "100");
     assert_eq!(nodes.status(1)["service"]["was_outvoted"], true);
     nodes.restart_in_turn(|_| Program { has_hash, ..quiet() });
     assert_eq!(nodes.list_sums(offset), ["100"; 3]);
@@ -73,71 +77,46 @@ fn missing_voter_loads_no_wrong_state() {
     nodes.wait_for_note("no majority has the same state");
     assert_eq!(nodes.status(0)["service"]["saved_offset"], 0);
     nodes.start_program(2, Some("sum"), quiet());
-    wait_for("the majority's state", || (nodes.list_sums(offset) == ["100"; 3]).then_some(()));
+    nodes.wait_for_sums(offset, "100");
 }
 
 #[test]
 fn trusted_state_reaches_a_node_that_was_down() {
-    let unstable = || Program { has_unstable_bytes: true, ..quiet() };
     let mut nodes =
-        Nodes::start_programs("", |at| Program { ignored: (at == 1).then_some("100"), ..unstable() });
+        Nodes::start_programs("", |at| Program { ignored: (at == 1).then_some("100"), ..quiet() });
     let offset = nodes.publish(&["100"]);
-    nodes.take_snapshot(&[]);
     nodes.stop(1);
     nodes.take_snapshot(&["--trust", "1", "--yes"]);
-    nodes.take_snapshot(&[]);
-    nodes.start_program(1, Some("sum"), unstable());
-    wait_for("the trusted state", || (nodes.list_sums(offset) == ["100"; 3]).then_some(()));
+    nodes.start_program(1, Some("sum"), quiet());
+    nodes.wait_for_sums(offset, "100");
     assert_eq!(nodes.status(1)["service"]["was_outvoted"], false);
 }
 
 #[test]
-fn unstable_bytes_restart_from_own_files() {
+fn unstable_bytes_need_a_hash() {
     let unstable = || Program { has_unstable_bytes: true, ..quiet() };
-    let mut nodes =
-        Nodes::start_programs("", |at| Program { ignored: (at == 1).then_some("100"), ..unstable() });
-    let offset = nodes.publish(&["100", "1"]);
-    assert_eq!(nodes.take_snapshot(&[]), json!({ "offset": 2, "agreed": [] }));
-    let status = nodes.command(&["status", "--check-service"]).expect_code(0).text();
-    assert!(status.contains("implement `Service::hash`"), "{status}");
-    nodes.restart_in_turn(|_| unstable());
-    assert_eq!(nodes.list_sums(offset), ["101", "1", "101"]);
-    assert_eq!(nodes.count(|it| &it.applied), 0);
+    let mut nodes = Nodes::new(3, "");
+    (0..3).for_each(|at| nodes.start_program(at, Some("sum"), unstable()));
+    nodes.publish(&["100"]);
+    nodes.wait_for_note("no majority has the same state");
+    nodes.command(&["status", "--check-service"]).expect_code(1);
+    assert_eq!(nodes.status(0)["service"]["saved_offset"], 0);
 
-    nodes.stop(2);
-    let offset = nodes.publish(&["2"]);
-    assert_eq!(nodes.take_snapshot(&[])["offset"], 3, "the snapshot waits for nobody");
-    nodes.start_program(2, Some("sum"), unstable());
-    assert_eq!(nodes.list_sums(offset), ["103", "3", "103"]);
+    nodes.restart_in_turn(|_| Program { has_hash: true, ..unstable() });
+    nodes.wait_for_comparison();
+    assert_eq!(nodes.take_snapshot(&[])["offset"], 1);
 }
 
+/// They can have erased data.
 #[test]
-fn node_keeps_its_state_before_its_first_file() {
-    let unstable = || Program { has_unstable_bytes: true, ..quiet() };
-    let mut nodes =
-        Nodes::start_programs("", |at| Program { ignored: (at < 2).then_some("100"), ..unstable() });
-    nodes.client().transfer_leadership(1).unwrap();
-    nodes.programs[2].panics.store(true, Ordering::Relaxed);
-    let offset = nodes.publish(&["100"]);
-    nodes.wait_for_service(2, "stopped");
-    assert_eq!(nodes.take_snapshot(&[]), json!({ "offset": 1, "agreed": [] }));
-    wait_for("the snapshot on node 3", || (nodes.status(2)["service"]["saved_offset"] == 1).then_some(()));
-    nodes.start_program(2, Some("sum"), unstable());
-    assert_eq!(nodes.list_sums(offset), ["0", "0", "100"]);
-}
-
-#[test]
-fn node_without_service_removes_its_files() {
+fn node_without_service_removes_the_files_of_release_0_6() {
     let mut nodes = Nodes::start(1, "");
-    nodes.publish(&["1"]);
-    assert_eq!(nodes.take_snapshot(&[]), json!({ "offset": 2, "agreed": [1] }));
     let files = nodes.data_dir(0).join("snapshots");
-    wait_for("one file", || (fs::read_dir(&files).unwrap().count() == 1).then_some(()));
-    nodes.start_as(0, Some("sum"));
-    assert_eq!(nodes.ask(0, "", Some(2)).unwrap(), "1");
-    assert_eq!(nodes.count(|it| &it.applied), 0);
+    nodes.stop(0);
+    fs::create_dir(&files).unwrap();
+    fs::write(files.join("unfinished"), "alice 20").unwrap();
     nodes.start_as(0, None);
-    assert_eq!(fs::read_dir(&files).unwrap().count(), 0);
+    assert!(!files.exists());
 }
 
 #[test]
@@ -179,7 +158,7 @@ fn three_states_need_a_trusted_node() {
     nodes.command(&["service", "snapshot"]).expect_line("choose the right state with --trust");
     assert_eq!(nodes.list_sums(offset), ["3", "2", "1"]);
     nodes.take_snapshot(&["--trust", "1", "--yes"]);
-    wait_for("the trusted state", || (nodes.list_sums(offset) == ["3"; 3]).then_some(()));
+    nodes.wait_for_sums(offset, "3");
     nodes.wait_for_comparison();
 }
 

@@ -43,7 +43,7 @@ add_dependencies(tercet tercet_build)
 add_library(tercet::tercet ALIAS tercet)
 
 install(FILES ${out}/${so} ${out}/${soname} ${out}/libtercet.so ${out}/libtercet.a DESTINATION ${CMAKE_INSTALL_LIBDIR})
-install(FILES include/tercet.h include/tercet.hpp include/tercet_caller.hpp include/tercet_types.hpp
+install(FILES include/tercet.h include/tercet.hpp include/tercet_caller.hpp include/tercet_service.hpp include/tercet_types.hpp
         DESTINATION ${CMAKE_INSTALL_INCLUDEDIR})
 # Both files find the library relative to themselves, so the prefix can change until the installation and after it. But each
 # directory can also be absolute.

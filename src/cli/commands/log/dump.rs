@@ -65,6 +65,7 @@ fn kind_text(kind: EntryKind) -> &'static str {
         EntryKind::Trim => "trim",
         EntryKind::ServiceState => "service_state",
         EntryKind::Compare => "compare",
+        EntryKind::Tick => "tick",
         EntryKind::Advance => "advance",
         EntryKind::DeleteProducer => "delete_producer",
         EntryKind::BeginTables => "begin_tables",
@@ -85,7 +86,7 @@ fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex, erasures: &mut KeepFilt
     });
     let Some(object) = line.as_object_mut() else { return line };
     let (key, contents) = match header.kind {
-        EntryKind::Noop | EntryKind::BeginTables => return line,
+        EntryKind::Noop | EntryKind::BeginTables | EntryKind::Tick => return line,
         EntryKind::Events => {
             object.insert("first_offset".to_owned(), json!(header.base_offset.0));
             let last = header.next_offset().prev();
@@ -208,7 +209,7 @@ fn write_text(out: &mut impl Write, entry: &EntryView<'_>, erasures: &mut KeepFi
     let term = header.term;
     let kind = kind_text(header.kind);
     let contents = match header.kind {
-        EntryKind::Noop | EntryKind::BeginTables => Ok(String::new()),
+        EntryKind::Noop | EntryKind::BeginTables | EntryKind::Tick => Ok(String::new()),
         EntryKind::Events => {
             let last = header.next_offset().prev();
             let events = counted(header.event_count.into(), "event", "events");

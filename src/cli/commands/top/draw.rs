@@ -12,6 +12,7 @@ use tercet_client::NodeStatus;
 use tercet_ops::forms::show;
 use tercet_ops::health::consumers::ConsumerSummary;
 use tercet_ops::health::sample::{History, RatePoint, Sample};
+use tercet_ops::health::service::describe_services;
 use tercet_ops::health::stages::Stages;
 use tercet_ops::health::standbys::{describe_standbys, role_of};
 use tercet_ops::health::{Row, slowest};
@@ -60,7 +61,8 @@ pub fn draw(frame: &mut Frame<'_>, history: &History) {
 fn list_notes(history: &History, sample: &Sample, width: usize) -> Text<'static> {
     let problems = history.problems.iter().map(|problem| (problem.to_string(), PROBLEM));
     let consumers = ConsumerSummary::new(&sample.rows).to_lines();
-    let facts = describe_standbys(&sample.rows).into_iter().chain(consumers);
+    let facts =
+        describe_standbys(&sample.rows).into_iter().chain(describe_services(&sample.rows)).chain(consumers);
     let notes = problems.chain(facts.map(|line| (line, Style::new())));
     let to_lines = |(text, style): (String, Style)| {
         wrap(&text, width).into_iter().map(move |line| Line::styled(line, style))

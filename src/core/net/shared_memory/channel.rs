@@ -74,6 +74,26 @@ impl Channel {
     }
 
     pub fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let region = self.copy_in(slices)?;
+        if self.positions.end_write(self.mapping.sides(), region) {
+            self.send_bell()?;
+        }
+        Ok(region.bytes)
+    }
+
+    /// The other side can see the bytes, but sleeps until [`Channel::ring`].
+    pub(super) fn write_quietly(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let region = self.copy_in(slices)?;
+        self.positions.publish(self.mapping.sides(), region);
+        Ok(region.bytes)
+    }
+
+    pub(super) fn ring(&self) -> io::Result<()> {
+        if self.mapping.sides().is_bell_due() { self.send_bell() } else { Ok(()) }
+    }
+
+    #[inline]
+    fn copy_in(&self, slices: &[IoSlice<'_>]) -> io::Result<Region> {
         if self.is_closed() {
             return Err(ErrorKind::BrokenPipe.into());
         }
@@ -89,10 +109,7 @@ impl Channel {
             self.mapping.copy_in(region.position + copied as u64, &slice[..count]);
             copied += count;
         }
-        if self.positions.end_write(sides, region) {
-            self.send_bell()?;
-        }
-        Ok(region.bytes)
+        Ok(region)
     }
 
     pub(super) fn take_changes(&self) -> Changes {

@@ -156,7 +156,7 @@ pub(super) fn send_file(socket: impl AsFd, secret: u128, file: &OwnedFd) -> io::
     Ok(())
 }
 
-fn receive_file(socket: impl AsFd, expected: u128) -> io::Result<OwnedFd> {
+pub(super) fn receive_file(socket: impl AsFd, expected: u128) -> io::Result<OwnedFd> {
     let mut secret = [0; SECRET_BYTES];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);

@@ -14,11 +14,13 @@
 //! | `invitation.rs` | how the two ends of a TCP connection get the same memory |
 //! | `positions.rs` | which bytes may be read or written, and when a bell is due |
 //! | `channel.rs` | the stream, made of the positions, the memory and the socket |
+//! | `pipe.rs` | such a stream between a node and the process of its service |
 //! | `watch.rs` | the readiness of all channels of one poll |
 //! | `system.rs` | the mapping, and all other `unsafe` code |
 
 mod channel;
 mod invitation;
+mod pipe;
 pub mod positions;
 mod system;
 #[cfg(test)]
@@ -27,4 +29,5 @@ mod watch;
 
 pub(super) use channel::Channel;
 pub(super) use invitation::Exchange;
+pub use pipe::Pipe;
 pub(super) use watch::{ChannelSet, Registration};

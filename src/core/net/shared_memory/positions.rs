@@ -122,12 +122,16 @@ impl Positions {
     /// Publishes bytes that were copied in. True: the caller must send a bell.
     #[must_use]
     pub fn end_write(&self, sides: Sides<'_>, region: Region) -> bool {
+        self.publish(sides, region);
+        sides.is_bell_due()
+    }
+
+    /// The first half of [`Self::end_write`].
+    pub fn publish(&self, sides: Sides<'_>, region: Region) {
         assert_eq!(region.position, self.written.get(), "a region is written once");
         assert!(region.bytes <= self.space(), "unread bytes are never overwritten");
         self.written.set(region.position + region.bytes as u64);
         sides.own.written.0.store(self.written.get(), Ordering::Release);
-        fence(Ordering::SeqCst);
-        sides.take_bell_request()
     }
 
     /// Reports each change once, like an edge-triggered poll. The next read or write checks the position.
@@ -181,6 +185,13 @@ impl Sides<'_> {
     /// Saves the other side its system calls while this side is awake.
     pub fn cancel_bell(self) {
         self.own.wants_bell.0.swap(0, Ordering::Relaxed);
+    }
+
+    /// After a write. True: the caller must send a bell.
+    #[must_use]
+    pub fn is_bell_due(self) -> bool {
+        fence(Ordering::SeqCst);
+        self.take_bell_request()
     }
 
     fn take_bell_request(self) -> bool {

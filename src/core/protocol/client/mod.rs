@@ -48,7 +48,7 @@ pub use publish::{
     PublishKind,
 };
 pub use query::QueryOutcome;
-pub use service::{CompareOutcome, CompareRequest, Replies, ReplyKind, ReplyView};
+pub use service::{CompareOutcome, CompareRequest, Replies, ReplyKind, ReplyView, ServiceOrder};
 pub use status::{CommitAnswer, Counter, NodeRole, PeerState, PeerStatus, StatusReply};
 pub use subscribe::{
     Entries, EntriesError, EventRun, Events, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError,
@@ -338,6 +338,8 @@ wire_messages! {
         PUBLISH_PART => PublishPart { publish: Publish<'a> },
         /// Leader only. The reply is [`ServerMessage::StatesCompared`].
         COMPARE_STATES => CompareStates { request_id: u64, request: CompareRequest },
+        /// For the leader, or for the node that must restart its service. The reply is [`ServerMessage::StatesCompared`].
+        ORDER_SERVICE => OrderService { request_id: u64, name: &'a str as name(PRODUCER_NAME_BYTES_MAX), order: ServiceOrder },
     }
 }
 
@@ -612,6 +614,7 @@ impl<'a> ClientMessage<'a> {
             | Self::ChangeIds { .. }
             | Self::ChangeArchive { .. }
             | Self::CompareStates { .. }
+            | Self::OrderService { .. }
             | Self::AddMember { .. } => (&[Control], Permission::Administer),
         }
     }
@@ -644,6 +647,7 @@ impl<'a> ClientMessage<'a> {
             | Self::ChangeIds { request_id, .. }
             | Self::GetBinding { request_id, .. }
             | Self::CompareStates { request_id, .. }
+            | Self::OrderService { request_id, .. }
             | Self::ListIds { request_id }
             | Self::AskArchive { request_id, .. }
             | Self::ChangeArchive { request_id, .. }

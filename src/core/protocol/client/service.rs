@@ -114,6 +114,28 @@ impl CompareRequest {
 
 wire_struct!(CompareRequest { offset, stored_index, trusted });
 
+/// What an operator wants of a service.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ServiceOrder {
+    /// A new service begins although the log is incomplete: at its end, or at its first event.
+    Begin {
+        is_at_end: bool,
+    },
+    Skip {
+        offset: Offset,
+    },
+    /// The node drops the state of its service, and creates the service again.
+    Restart {
+        node: NodeId,
+    },
+}
+
+wire_choice!(ServiceOrder {
+    1 => Begin { is_at_end },
+    2 => Skip { offset },
+    3 => Restart { node },
+});
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CompareOutcome<'a> {
     Done {

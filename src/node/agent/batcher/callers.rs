@@ -18,6 +18,7 @@ pub struct Callers {
     /// `None`: this node runs no service, and takes no calls.
     ring: Option<RingSender<AckedCalls>>,
     backlog: Backlog<AckedCalls>,
+    has_had_callers: bool,
 }
 
 impl Callers {
@@ -31,6 +32,11 @@ impl Callers {
 
     pub fn add(&mut self, connection: ConnectionId) {
         self.connections.insert(connection);
+        self.has_had_callers = true;
+    }
+
+    pub const fn has_had_callers(&self) -> bool {
+        self.has_had_callers
     }
 
     pub fn remove(&mut self, connection: ConnectionId) {

@@ -61,11 +61,7 @@ impl Batcher {
                 }
             }
             for FinishedRead { token, outcome } in ready.reads {
-                if let Some((reply_to, query)) =
-                    self.publishing.finish_query(token, outcome.is_ok(), &mut self.cx)
-                {
-                    self.read_current_table(reply_to, query);
-                }
+                self.pass_barrier(token, outcome.is_ok());
             }
         }
     }

@@ -95,6 +95,7 @@ impl Batcher {
             BatcherRequest::Call(frame, service) => {
                 self.cx.callers.add(frame.connection);
                 let obstacle = self.obstacle_to_calls(&service);
+                self.tick_before_first_call();
                 self.take_events(frame, obstacle);
             }
             BatcherRequest::PublishIf(frame, if_offset) => self.take_condition(frame, if_offset),
@@ -221,6 +222,7 @@ impl Batcher {
                 self.query_service(to, name, offset, request)
             }
             ClientMessage::CompareStates { request, .. } => self.compare_states(to, request),
+            ClientMessage::OrderService { name, order, .. } => self.order_service(to, name, order),
             ClientMessage::ReadTable { is_current, offset, read, .. } => {
                 self.read_table(to, (!is_current).then_some(offset), read, limited);
             }

@@ -240,7 +240,6 @@ impl Batcher {
         let has_copy = |erasure: &&Erasure| {
             let end = self.publishing.producers().find_erased_end(erasure.before);
             purged.has_hidden_copy(erasure, end, report.first_stored)
-                || self.has_own_snapshot_before(erasure.since)
         };
         let unfinished = self.retention.rules().erasures.iter().find(has_copy);
         let clean_index =

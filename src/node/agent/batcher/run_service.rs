@@ -10,13 +10,14 @@
 use tercet_core::base::clock::NS_PER_MS;
 use tercet_core::base::ids::{LogIndex, NodeId, Offset};
 use tercet_core::base::service::ServiceKind::{self, Program, Tables};
-use tercet_core::protocol::client::{CompareOutcome, CompareRequest, PublishErrorCode, ServerMessage};
+use tercet_core::entry::encode_tick;
+use tercet_core::protocol::client::PublishErrorCode;
 
 use super::Batcher;
 use super::callers::Callers;
 use super::context::Refusal;
 use super::retention::ServiceNeeds;
-use super::service::{LogClaim, NotCompared, Services, View, service_start};
+use super::service::{LogClaim, Services, View, service_start};
 use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{LocalParts, Question};
 use crate::protocol::peer::ServiceReport;
@@ -79,13 +80,13 @@ impl Batcher {
     pub(super) fn run_service(&mut self) -> usize {
         let mut work = 0;
         for kind in ServiceKind::ALL {
-            let Self { services, publishing, peers, cx, .. } = self;
+            let Self { services, publishing, members, peers, cx, .. } = self;
             let services = &mut services[kind as usize];
             services.update_use(publishing.producers());
             if !services.is_used() {
                 continue;
             }
-            work += services.take_from_service(publishing, cx);
+            work += services.take_from_service(&members.configurations().newest().skips, publishing, cx);
             work += services.send_parts(publishing.producers(), peers, cx);
             work += services.append_parts(publishing, cx);
             if services.begin_update(cx.now_ns) {
@@ -114,7 +115,7 @@ impl Batcher {
         }
 
         if let Some(name) = new_service {
-            self.publishing.open_service(&name, self.retention.log_start(), &mut self.cx);
+            self.publishing.open_service(&name, Some(self.retention.log_start()), &mut self.cx);
         }
         self.services[kind as usize].send_report(report, &mut self.peers, &self.cx);
         if kind == Program {
@@ -139,6 +140,9 @@ impl Batcher {
         let can_append = self.publishing.can_append(&self.cx);
         let (service, view) = self.services_with_view(Program);
         service.count_votes(&view);
+        service.count_ticks(&view);
+        service.note_earlier_calls(&view);
+        let is_tick_due = service.is_tick_due(&view);
         service.end_fulfilled_requests();
         if can_append
             && let Some(comparison) = service.plan_round(tables_claim, &view)
@@ -146,32 +150,31 @@ impl Batcher {
         {
             self.services[Program as usize].note_appended_round(self.cx.raft.term(), index);
         }
+        if is_tick_due && self.has_space_for_events() {
+            self.append_tick();
+        }
     }
 
-    pub(super) fn compare_states(
-        &mut self,
-        ReplyTo { connection, request_id }: ReplyTo,
-        request: CompareRequest,
-    ) {
-        let (service, view) = self.services_with_view(Program);
-        let result = service.request_comparison(request, &view);
-        let outcome = match &result {
-            Ok(result) => CompareOutcome::Done { offset: result.offset, agreed: result.agreed.clone() },
-            Err(NotCompared::Waiting(text)) => CompareOutcome::Waiting { text },
-            Err(NotCompared::Failed(text)) => CompareOutcome::Failed { text },
-        };
-        self.cx.answer(connection, &ServerMessage::StatesCompared { request_id, outcome });
+    pub(super) fn tick_before_first_call(&mut self) {
+        if !self.services[Program as usize].has_ticked_in(self.cx.raft.term())
+            && Services::can_tick(&self.services_with_view(Program).1)
+        {
+            self.append_tick();
+        }
+    }
+
+    fn append_tick(&mut self) {
+        if self.publishing.can_append(&self.cx)
+            && self.publishing.append_request(&mut self.cx, encode_tick).is_some()
+        {
+            self.services[Program as usize].note_appended_tick(&self.cx);
+        }
     }
 
     /// Why this leader takes no calls of the service with this name.
     pub(super) fn obstacle_to_calls(&mut self, name: &str) -> Option<Refusal<PublishErrorCode>> {
         let (service, view) = self.services_with_view(Program);
         view.cx.raft.is_leader().then(|| service.obstacle_to_calls(name, &view)).flatten()
-    }
-
-    /// Whether a file of this node may have a reply that this entry has dropped.
-    pub(super) fn has_own_snapshot_before(&self, index: LogIndex) -> bool {
-        self.services[Program as usize].has_own_snapshot_before(index)
     }
 
     pub(super) fn query_service(&mut self, reply_to: ReplyTo, name: &str, offset: Offset, request: &[u8]) {

@@ -63,11 +63,17 @@ impl Cursor {
 pub(super) struct Feed {
     rings: FeedRings,
     read_bytes: u64,
+    /// When the entry that was taken last was committed, unless it came from the files.
+    commit_ns: Option<u64>,
 }
 
 impl Feed {
     pub(super) const fn new(rings: FeedRings, read_bytes: u64) -> Self {
-        Self { rings, read_bytes }
+        Self { rings, read_bytes, commit_ns: None }
+    }
+
+    pub(super) const fn take_commit_ns(&mut self) -> Option<u64> {
+        self.commit_ns.take()
     }
 
     /// Whether the files have the committed log up to this entry.
@@ -110,10 +116,10 @@ impl Feed {
         let mut upto = LogIndex(self.rings.commit_tail.readable_index());
         if cursor.wanted == Wanted::Inputs {
             // The cursor has already passed or fetched these entries.
-            while self.rings.entries.peek().is_some_and(|entry| entry.index() < cursor.end) {
+            while self.rings.entries.peek().is_some_and(|(entry, _)| entry.index() < cursor.end) {
                 self.take_new_entry();
             }
-            let next = self.rings.entries.peek().map(Entry::index);
+            let next = self.rings.entries.peek().map(|(entry, _)| entry.index());
             if next == Some(cursor.end) && cursor.fetched.is_empty() {
                 cursor.end = cursor.end.next();
                 cursor.is_requested = false;
@@ -128,11 +134,15 @@ impl Feed {
             let request = ReadRequest { wanted, first, upto, bytes_max: self.read_bytes };
             cursor.is_requested = self.rings.requests.push(request).is_ok();
         }
+        self.commit_ns = None;
         cursor.take()
     }
 
     fn take_new_entry(&mut self) -> Option<Entry> {
-        self.rings.entries.pop().inspect(|entry| self.rings.progress.note_taken(entry))
+        let (entry, commit_ns) = self.rings.entries.pop()?;
+        self.rings.progress.note_taken(&entry);
+        self.commit_ns = Some(commit_ns);
+        Some(entry)
     }
 
     /// Frees the entries from the batcher while no state machine needs them.

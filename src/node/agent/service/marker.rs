@@ -11,15 +11,17 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use memmap2::{MmapMut, MmapOptions};
-use tercet_core::base::ids::{COUNTER_MAX, Offset};
+use tercet_core::base::ids::{COUNTER_MAX, Offset, Sequence};
 
 /// After this many ends at one event, the next start leaves the service stopped. A single end can be a coincidence.
-const ENDS_MAX: u64 = 3;
-/// The numbers in the file: the event that is being applied or zero, the event of the last end, and the ends at that event.
+pub(super) const ENDS_MAX: u64 = 3;
+/// The numbers in the file: the event that is being applied or zero, the event of the last end, the ends at that event, and
+/// the sequence of the next output.
 const CURRENT: usize = 0;
 const LAST: usize = 1;
 const ENDS: usize = 2;
-const BYTES: usize = 24;
+const NEXT_OUTPUT: usize = 3;
+const BYTES: usize = 32;
 
 /// A file that is mapped into memory, so writing costs no system call. The page cache keeps it when the process dies. By
 /// default there is no file.
@@ -47,19 +49,20 @@ impl Marker {
         Ok(Markers { events: Self(Some(map(0)?)), saves: Self(Some(map(BYTES)?)) })
     }
 
-    /// Call this once for each start. Returns the event at which the process has ended too often. The next start tries again.
-    pub(super) fn count_ends(&mut self) -> Option<Offset> {
+    /// Call this once for each start. Returns the event at which the process has ended too often, and its first output. The next start tries again.
+    pub(super) fn count_ends(&mut self) -> Option<(Offset, Sequence)> {
         let current = Some(self.get(CURRENT)).filter(|offset| (1..=COUNTER_MAX).contains(offset))?;
         let before = if current == self.get(LAST) { self.get(ENDS) } else { 0 };
         let ends = before.min(ENDS_MAX - 1) + 1;
         self.put(LAST, current);
         self.put(ENDS, ends);
         self.clear();
-        (ends == ENDS_MAX).then_some(Offset(current))
+        (ends == ENDS_MAX).then(|| (Offset(current), Sequence(self.get(NEXT_OUTPUT))))
     }
 
     /// The program's code is about to handle this event.
-    pub(super) fn set(&mut self, offset: Offset) {
+    pub(super) fn set(&mut self, offset: Offset, next_output: Sequence) {
+        self.put(NEXT_OUTPUT, next_output.0);
         self.put(CURRENT, offset.0);
     }
 
@@ -89,7 +92,7 @@ impl Marker {
 
 #[cfg(test)]
 mod tests {
-    use super::{Marker, Markers, Offset};
+    use super::{Marker, Markers, Offset, Sequence};
 
     #[test]
     fn only_repeated_ends_at_one_event_count() {
@@ -97,8 +100,8 @@ mod tests {
         let run_until = |offset| {
             let Markers { events: mut marker, .. } = Marker::open(&dir.path().join("marker")).unwrap();
             let deadly = marker.count_ends();
-            marker.set(if deadly.is_some() { Offset::ZERO } else { Offset(offset) });
-            deadly.map_or(0, |offset| offset.0)
+            marker.set(if deadly.is_some() { Offset::ZERO } else { Offset(offset) }, Sequence(1));
+            deadly.map_or(0, |(offset, _)| offset.0)
         };
         assert_eq!([0, 0, 0, 0, 5, 5, 6, 5, 7].map(run_until), [0; 9]);
         assert_eq!([7, 7, 7, 7, 7, 0, 0].map(run_until), [0, 0, 7, 0, 7, 0, 0]);
@@ -114,7 +117,7 @@ mod tests {
             if is_finished {
                 saves.reset();
             }
-            saves.set(Offset(1));
+            saves.set(Offset(1), Sequence(1));
             is_deadly
         };
         assert_eq!(

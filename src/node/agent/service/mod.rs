@@ -12,44 +12,42 @@
 //! continues.
 //!
 //! An *assignment* is the batcher's latest message about the service: its id, its snapshot, and whether this node leads. The runner
-//! *pauses* while too many of its outputs are not in the log yet. It writes only the `marker` file, which detects repeated crashes, and
-//! the node's own snapshots.
+//! *pauses* while too many of its outputs are not in the log yet. It writes only the `marker` file, which detects repeated crashes.
 //!
 //! Each node keeps its outputs until it finds them in the log. So a new leader can write the missing outputs, and a difference reveals a
 //! program that is not deterministic. Another thread encodes each snapshot.
-//!
-//! From cluster version 10 on, a service is *extended*: it replies to calls, and can have more outputs. Old events must keep their results,
-//! so a service of release 0.5 becomes extended only at its first `compare` entry.
 
 mod callers;
+pub mod child;
 mod compare;
 mod feed;
 mod load;
 mod machine;
 mod marker;
 mod outputs;
-mod own_snapshots;
 mod question;
 mod replies;
+mod restart;
 mod rings;
 mod snapshot;
+mod timing;
 
 pub use compare::replaces_outvoted;
-pub use load::load_state;
-pub use machine::{AppliedOutputs, Input, Machine, StateMachine, WriteState};
+pub use load::{first_rules, load_state};
+pub use machine::{Interrupt, Machine, ProcessEnd, StateMachine, WriteState};
 pub use marker::{Marker, Markers};
 pub use outputs::{KeptOutputs, is_same_output};
-pub use own_snapshots::{OwnSnapshotHeader, SnapshotDirectory, SnapshotFiles};
 pub use question::{Answer, DueRows, Question, Sweep};
 pub use replies::{LAYOUTS, StoredReplies};
 pub use rings::{
     AckedCalls, AgentWakes, AllServiceRings, BatcherServiceRings, Claim, DispatcherServiceRings, FeedRings,
-    ForCaller, LocalParts, Outvote, Phase, ProgressView, QUERIES_MAX, Query, ReadEntries, ReadReply,
-    ReadRequest, ReaderServiceRings, RunnerRings, SaveOrder, SavePiece, ServiceAssignment, ServiceEvent,
-    ServiceOutputs, ServiceRings, StartedSave, Wanted, service_rings,
+    ForCaller, Leading, LocalParts, Phase, Progress, ProgressView, QUERIES_MAX, Query, ReadEntries,
+    ReadReply, ReadRequest, ReaderServiceRings, RunnerRings, SaveOrder, SavePiece, ServiceAssignment,
+    ServiceEvent, ServiceOutputs, ServiceRings, StartedSave, Wanted, service_rings,
 };
+pub use timing::{Slowest, Timing};
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -59,22 +57,26 @@ use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet_core::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId};
 use tercet_core::base::limits::QUERY_BYTES_MAX;
 use tercet_core::base::service::ServiceKind;
-use tercet_core::entry::{Entry, EventView, EventsView, ProducerRef, Proof, STATE_PART_BYTES_MAX, StatePart};
+use tercet_core::entry::{
+    Entry, EntryKind, EventView, EventsView, ProducerRef, Proof, STATE_PART_BYTES_MAX, StatePart,
+};
+use tercet_core::protocol::child::{Input, Rules};
 use tercet_core::protocol::client::{QueryOutcome, ServerMessage};
 
 use self::callers::Callers;
 use self::compare::Voting;
 use self::feed::{Cursor, Feed};
-use self::own_snapshots::OwnSnapshots;
 use self::replies::Call;
+use self::restart::{Activity, Restarts};
 use self::snapshot::{Destinations, Saver};
+use self::timing::Work;
 use super::rings::backlog::Backlog;
 use super::rings::control::Control;
 use crate::stream::TABLES_NAME;
 
 /// Nothing wakes the service when a ring has space again, or when committed entries have reached the files.
 const RETRY_NS: u64 = 2 * NS_PER_MS;
-/// Queries that are answered between two entries.
+/// Queries that are answered in one step.
 const QUERIES_PER_STEP: usize = 16;
 const COMPACTION_INTERVAL_NS: u64 = 10 * NS_PER_S;
 
@@ -85,13 +87,13 @@ pub struct ServicePlan {
     pub name: String,
     /// The build of the program, for the status. It is empty for the tables.
     pub version: String,
-    pub create: Arc<dyn Fn() -> Machine + Send + Sync>,
+    pub create: Arc<dyn Fn(Interrupt) -> Result<Machine, String> + Send + Sync>,
 }
 
 impl ServicePlan {
     /// The built-in service that each node runs.
     pub fn of_tables() -> Self {
-        let create = Arc::new(|| Machine::Tables(Box::default()));
+        let create = Arc::new(|_| Ok(Machine::Tables(Box::default())));
         Self { kind: ServiceKind::Tables, name: TABLES_NAME.to_owned(), version: String::new(), create }
     }
 }
@@ -115,6 +117,8 @@ pub struct ServiceLimits {
     pub save_pause_ns: u64,
     /// While events arrive, the nodes compare their states this often.
     pub compare_every_ns: u64,
+    /// The same for their replies.
+    pub tick_every_ns: u64,
 }
 
 impl Default for ServiceLimits {
@@ -128,6 +132,7 @@ impl Default for ServiceLimits {
             growth_bytes_min: 64 << 20,
             save_pause_ns: 10 * NS_PER_S,
             compare_every_ns: 600 * NS_PER_S,
+            tick_every_ns: 500 * NS_PER_MS,
         }
     }
 }
@@ -138,7 +143,9 @@ pub type RunSave = Box<dyn Fn(Box<dyn FnOnce() + Send>) -> io::Result<()>>;
 /// What a runner needs besides the log.
 pub struct Surroundings {
     pub markers: Markers,
-    pub snapshots: Arc<dyn SnapshotFiles>,
+    pub timing: Timing,
+    /// Removes the snapshots that a node of release 0.6 kept in files.
+    pub remove_old_files: Option<Box<dyn FnOnce()>>,
     pub run_save: RunSave,
 }
 
@@ -150,6 +157,8 @@ pub enum End {
     Outvoted { index: LogIndex, is_by_operator: bool },
     /// The node stops.
     Interrupted,
+    /// Its process has ended, an event was skipped, or an operator has asked.
+    Restarted,
     /// The text is for the operator.
     Defect(String),
 }
@@ -166,7 +175,7 @@ struct Running {
     outputs: Cursor,
     /// The first event that is not applied.
     next_offset: Offset,
-    is_extended: bool,
+    rules: Rules,
     replies: StoredReplies,
     /// At this entry, an operator has trusted another node. The next valid snapshot replaces this state.
     distrusted_at: Option<LogIndex>,
@@ -178,14 +187,30 @@ impl Running {
         self.unfinished.as_ref().map_or_else(|| self.entries.next_index(), Entry::index)
     }
 
-    fn answer(&self, question: &Question) -> Answer {
-        match (&self.machine, question) {
+    /// Returns what the state machine gets for the events of this entry, from the first one that is not applied.
+    fn list_inputs<'e>(
+        &self,
+        entry: &'e Entry,
+        events: &'e EventsView<'e>,
+        skips: &'e BTreeSet<Offset>,
+    ) -> impl Iterator<Item = Input<'e>> + use<'e> {
+        let Self { id, rules, next_offset, .. } = *self;
+        events.iter().filter(move |(offset, _)| *offset >= next_offset).filter_map(move |(offset, event)| {
+            let producer =
+                events.producers().get(event.producer_slot).filter(|producer| producer.id != id)?;
+            Some(make_input(entry, offset, producer.name, event, id, rules, skips))
+        })
+    }
+
+    fn answer(&mut self, question: &Question) -> Answer {
+        let next_offset = self.next_offset;
+        match (&mut self.machine, question) {
             (Machine::Program(program), Question::Program { request_id, request }) => {
-                let answer = guard_query(|| program.query(request));
-                self.encode_reply(*request_id, answer.and_then(check_answer_size))
+                let answer = guard_query(|| program.query(request)).flatten();
+                encode_reply(*request_id, next_offset, answer.and_then(check_answer_size))
             }
             (Machine::Tables(tables), Question::Read { request_id, read, log_time_ns }) => {
-                self.encode_reply(*request_id, guard_query(|| tables.answer_read(read, *log_time_ns)))
+                encode_reply(*request_id, next_offset, guard_query(|| tables.answer_read(read, *log_time_ns)))
             }
             (Machine::Tables(tables), Question::Conditions(conditions)) => Answer::Verdict(
                 conditions.iter().all(|it| tables.version_of_row(&it.table, &it.key) == it.version),
@@ -202,16 +227,39 @@ impl Running {
             _ => unreachable!("the batcher sends each question to the service of its kind"),
         }
     }
+}
 
-    fn encode_reply(&self, request_id: u64, answer: Result<Vec<u8>, String>) -> Answer {
-        let outcome = match &answer {
-            Ok(answer) => QueryOutcome::Answered { offset: self.next_offset.prev(), answer },
-            Err(text) => QueryOutcome::Failed { text },
-        };
-        let mut frame = Vec::new();
-        ServerMessage::QueryReply { request_id, outcome }.encode(GroupId(0), &mut frame);
-        Answer::Frame(frame)
+#[inline]
+fn make_input<'e>(
+    entry: &Entry,
+    offset: Offset,
+    producer: &'e str,
+    event: EventView<'e>,
+    service: ProducerId,
+    rules: Rules,
+    skips: &BTreeSet<Offset>,
+) -> Input<'e> {
+    let header = entry.header();
+    Input {
+        offset,
+        index: header.index,
+        written_unix_ns: header.timestamp_unix_ns,
+        producer,
+        event,
+        is_replayed: header.index.0 < service.0,
+        is_skipped: !skips.is_empty() && skips.contains(&offset),
+        rules,
     }
+}
+
+fn encode_reply(request_id: u64, next_offset: Offset, answer: Result<Vec<u8>, String>) -> Answer {
+    let outcome = match &answer {
+        Ok(answer) => QueryOutcome::Answered { offset: next_offset.prev(), answer },
+        Err(text) => QueryOutcome::Failed { text: &shorten(text) },
+    };
+    let mut frame = Vec::new();
+    ServerMessage::QueryReply { request_id, outcome }.encode(GroupId(0), &mut frame);
+    Answer::Frame(frame)
 }
 
 /// The loop of a service. One thread makes all calls.
@@ -229,19 +277,22 @@ pub struct ServiceRunner {
     log_start: LogIndex,
     /// `None` before the state machine is loaded, and after it was dropped.
     running: Option<Running>,
-    /// The service has a defect, or the node stops. This runner creates no further state machine.
+    /// The service has a defect, or the node stops. Only a restart creates another state machine.
     is_stopped: bool,
-    has_defect: bool,
-    /// The defect is a panic in `apply`, so the state before it was right.
-    has_panicked: bool,
+    restarts: Restarts,
+    /// All skipped events that the runner has learned of.
+    skips: BTreeSet<Offset>,
+    timing: Timing,
+    remove_old_files: Option<Box<dyn FnOnce()>>,
     /// The comparison that has outvoted the last state machine, until the next one begins.
     outvoted_at: Option<LogIndex>,
     voting: Voting,
-    own: OwnSnapshots,
     callers: Callers,
     kept: KeptOutputs,
     /// Queries that wait for their offset or their deadline.
     queries: VecDeque<Query>,
+    /// The last step has answered a query.
+    has_queried: bool,
     saver: Saver,
     marker: Marker,
     control: Control,
@@ -256,17 +307,11 @@ impl ServiceRunner {
         node: NodeId,
         limits: ServiceLimits,
         RunnerRings { rings, feed, callers }: RunnerRings,
-        Surroundings { markers, snapshots, run_save }: Surroundings,
+        Surroundings { markers, timing, remove_old_files, run_save }: Surroundings,
         control: Control,
     ) -> Self {
         let Markers { events: mut marker, saves: save_marker } = markers;
-        let crash_offset = marker.count_ends();
-        let listed = match plan.kind {
-            ServiceKind::Program => OwnSnapshots::list(Arc::clone(&snapshots)).map(Some),
-            ServiceKind::Tables => Ok(None),
-        };
-        let unlisted =
-            listed.as_ref().err().map(|error| format!("cannot list this node's own snapshots: {error}"));
+        let crash = marker.count_ends();
         let mut runner = Self {
             plan,
             node,
@@ -279,26 +324,26 @@ impl ServiceRunner {
             log_start: LogIndex::ZERO,
             running: None,
             is_stopped: false,
-            has_defect: false,
-            has_panicked: crash_offset.is_some(),
+            restarts: Restarts::default(),
+            skips: BTreeSet::new(),
+            timing,
+            remove_old_files,
             outvoted_at: None,
             voting: Voting::default(),
-            own: listed.ok().flatten().unwrap_or_else(|| OwnSnapshots::without_files(snapshots)),
             callers: Callers::new(callers),
             kept: KeptOutputs::default(),
             queries: VecDeque::new(),
+            has_queried: false,
             marker,
             control,
             now_ns: 0,
             next_compaction_ns: 0,
         };
-        if let Some(offset) = crash_offset {
+        if let Some((offset, next_output)) = crash {
+            runner.rings.progress.set_next_output(next_output);
             runner.rings.progress.set_offset(offset.prev());
             runner.end(defect(runner.plan.kind, node, offset, "the process ended there three times"));
-        } else if let Some(text) = unlisted {
-            runner.end(End::Defect(format!("the service can't start on node {node}: {text}")));
         }
-        runner.rings.progress.set_oldest_file(runner.own.oldest());
         runner
     }
 
@@ -308,8 +353,16 @@ impl ServiceRunner {
     /// Only loading waits, because the program reads the state as a stream. It calls `wait` until the reader has answered.
     pub fn step(&mut self, now_ns: u64, wait: &mut dyn FnMut()) -> usize {
         self.now_ns = now_ns;
-        let mut work = self.finish_vote() + self.take_assignment() + self.callers.receive();
-        let applied = self.follow_comparisons().and_then(|()| match self.running.take() {
+        if let Some(slowest) = self.timing.begin_step(now_ns) {
+            self.rings.progress.set_slowest(slowest);
+        }
+        let mut work =
+            self.finish_vote() + self.take_restart_order() + self.take_assignment() + self.callers.receive();
+        // A step answers queries or applies an entry, so that its time belongs to one of them. The two take turns.
+        let may_query = !std::mem::take(&mut self.has_queried);
+        let followed = self.follow_comparisons();
+        work += if may_query && followed.is_ok() { self.answer_queries() } else { 0 };
+        let applied = followed.and_then(|()| match self.running.take() {
             Some(mut running) => self.advance(&mut running).inspect(|_| self.running = Some(running)),
             None => self.begin(wait),
         });
@@ -330,7 +383,8 @@ impl ServiceRunner {
         self.publish_progress();
         self.compact_if_due();
         work += self.kept.send(&mut self.rings.outputs);
-        work += self.answer_queries();
+        // The queries that this step has passed over get the next one.
+        work += usize::from(!may_query);
         work + self.events.flush(&mut self.rings.events)
     }
 
@@ -365,16 +419,14 @@ impl ServiceRunner {
                 self.drop_machine();
                 self.kept = KeptOutputs::default();
                 self.outvoted_at = None;
-                if self.assignment.is_some() {
-                    self.own.remove_if(|_| true);
-                }
+                self.skips.clear();
             }
+            if assignment.is_none_or(|it| it.proof == Proof::Agreed && it.saved.first_part > LogIndex::ZERO) {
+                self.remove_old_files.take().into_iter().for_each(|remove| remove());
+            }
+            assignment.iter().for_each(|assignment| self.follow_skips(assignment));
             self.assignment = assignment;
             self.kept.set_leading(assignment.and_then(|assignment| assignment.leading));
-        }
-        if work > 0 {
-            self.rings.progress.set_oldest_file(self.own.oldest());
-            self.prune_own_snapshots();
         }
         // With full tables, the leader needs the rows to accept the puts that don't enlarge them. The clone shares their memory.
         if work > 0
@@ -402,11 +454,12 @@ impl ServiceRunner {
 
     /// Handles one entry.
     fn advance(&mut self, running: &mut Running) -> Result<usize, End> {
+        self.check_process(&mut running.machine, Activity::Other)?;
         let work = self.feed.take_replies(&mut [&mut running.entries, &mut running.outputs])?;
         if self.is_paused() {
             return Ok(work + self.find_outputs(running)?);
         }
-        if self.callers.is_blocked() {
+        if self.callers.is_blocked() || self.timing.has_work() {
             return Ok(work);
         }
         if running.unfinished.is_none() {
@@ -427,13 +480,22 @@ impl ServiceRunner {
     /// Returns whether it has reached the end of the entry.
     fn apply_entry(&mut self, running: &mut Running, entry: &Entry) -> Result<bool, End> {
         let is_complete = match (&running.machine, entry.events()) {
-            (Machine::Program(_), Ok(events)) => self.apply_events(running, entry, &events, events.iter())?,
+            (Machine::Program(_), Ok(events)) => {
+                self.timing.note(Work::Entry(running.next_offset));
+                self.feed.take_commit_ns().into_iter().for_each(|ns| self.timing.note_commit(ns));
+                let mut inputs = running.list_inputs(entry, &events, &self.skips);
+                if let Machine::Program(program) = &mut running.machine {
+                    program.prefetch(&mut inputs, self.kept.next_output());
+                }
+                drop(inputs);
+                self.apply_events(running, entry, &events, events.iter())?
+            }
             (Machine::Tables(tables), Ok(events)) if events.may_have_rows() => {
                 tables.prefetch_rows(entry);
                 self.apply_events(running, entry, &events, entry.rows())?
             }
             (Machine::Program(_), Err(_)) => {
-                self.apply_other_entry(running, entry);
+                self.apply_other_entry(running, entry)?;
                 true
             }
             _ => true,
@@ -445,15 +507,19 @@ impl ServiceRunner {
         Ok(is_complete)
     }
 
-    fn apply_other_entry(&mut self, running: &mut Running, entry: &Entry) {
+    fn apply_other_entry(&mut self, running: &mut Running, entry: &Entry) -> Result<(), End> {
         let view = entry.view();
         if let Some(comparison) = view.comparison().ok().filter(|comparison| comparison.id == running.id) {
-            running.is_extended = true;
+            running.rules = running.rules.max(Rules::WithCalls);
             running.replies.expire(entry.header().log_time_ns);
             if comparison.is_trusted && comparison.saver != self.node {
                 running.distrusted_at = Some(entry.index());
             }
-            self.compare(running, entry, &comparison);
+            self.compare(running, entry, &comparison)?;
+        } else if entry.header().kind == EntryKind::Tick {
+            running.rules = Rules::WithFinalRejections;
+            running.replies.expire(entry.header().log_time_ns);
+            self.report_tick(running, entry.index());
         } else if let Ok(id) = view.deleted_producer() {
             running.replies.drop_producer(id);
         } else if let Ok(configuration) = view.configuration() {
@@ -461,6 +527,7 @@ impl ServiceRunner {
             let erasures = configuration.archive.erasures.iter();
             running.replies.erase(erasures.filter(|erasure| erasure.since == entry.index()));
         }
+        Ok(())
     }
 
     /// Applies the `wanted` events of an entry. Returns whether it has applied all of them.
@@ -508,22 +575,28 @@ impl ServiceRunner {
         producer: ProducerRef<'_>,
         event: EventView<'_>,
     ) -> Result<(), End> {
-        self.marker.set(offset);
-        let is_replayed = entry.header().index.0 < running.id.0;
-        let is_extended = running.is_extended;
-        let input =
-            Input { entry: entry.header(), offset, producer: producer.name, event, is_replayed, is_extended };
-        let applied = guard(|| running.machine.apply(&input, self.kept.next_output()));
-        self.has_panicked = applied.is_err();
-        let outputs = applied.map_err(|text| defect(self.plan.kind, self.node, offset, &text))?;
-        if outputs.count > 0 {
-            self.kept.add(&outputs.bytes);
+        let next_output = self.kept.next_output();
+        self.marker.set(offset, next_output);
+        let input = make_input(entry, offset, producer.name, event, running.id, running.rules, &self.skips);
+        let log_time_ns = entry.header().log_time_ns;
+        let outputs = match guard(|| running.machine.apply(&input, log_time_ns, next_output)).flatten() {
+            Ok(outputs) => outputs,
+            Err(text) => {
+                self.check_process(&mut running.machine, Activity::Applying(offset))?;
+                return Err(defect(self.plan.kind, self.node, offset, &text));
+            }
+        };
+        if !outputs.is_empty() {
+            self.kept.add(&outputs);
             self.kept.send(&mut self.rings.outputs);
+            self.rings.progress.set_next_output(self.kept.next_output());
         }
         if let Machine::Program(program) = &running.machine
-            && is_extended
-            && let Some(call) = Call::of(&event, entry.header().log_time_ns)
+            && running.rules >= Rules::WithCalls
+            && let Some(call) = Call::of(&event, log_time_ns)
         {
+            // A read that follows the reply waits for these outputs.
+            self.rings.progress.set_answered_output(self.kept.next_output());
             running.replies.add(producer.id, offset, &call, program.reply());
             // The next replies could displace this one.
             self.callers.answer(&running.replies, offset.next(), entry.index());
@@ -552,7 +625,7 @@ impl ServiceRunner {
     }
 
     /// Only the tables get such orders. A service saves at a `compare` entry.
-    fn save_if_ordered(&mut self, running: &Running) {
+    fn save_if_ordered(&mut self, running: &mut Running) {
         let order = self.assignment.and_then(|assignment| assignment.save);
         let Some(SaveOrder { request, first_index }) = order else { return };
         assert!(running.unfinished.is_none(), "a snapshot must not contain a part of an entry");
@@ -570,7 +643,7 @@ impl ServiceRunner {
         let started = StartedSave { part, pieces, proof: Some(Proof::NotCompared) };
         let is_sent = self.rings.events.push(ServiceEvent::Saving(started)).is_ok();
         assert!(is_sent, "the ring had a free slot");
-        self.saver.start(&running.machine, Destinations { log: Some(sender), ..Destinations::default() });
+        self.saver.start(&mut running.machine, Destinations { log: Some(sender), ..Destinations::default() });
     }
 
     /// Drops the state machine, and stops the service unless a snapshot can replace the machine. The outputs up to here stay valid, so a
@@ -589,14 +662,13 @@ impl ServiceRunner {
                 self.kept = KeptOutputs::default();
                 self.kept.set_leading(self.assignment.and_then(|assignment| assignment.leading));
                 self.outvoted_at = Some(index);
-                self.prune_own_snapshots();
                 self.events.push(ServiceEvent::Outvoted { is_by_operator });
             }
             End::Interrupted => self.is_stopped = true,
+            End::Restarted => self.note_restart(),
             End::Defect(text) => {
                 tracing::error!("{text}");
                 self.is_stopped = true;
-                self.has_defect = true;
                 self.events.push(ServiceEvent::Stopped(text));
             }
         }
@@ -620,16 +692,12 @@ impl ServiceRunner {
                     }
                 }
                 progress.set_reply_bytes(running.replies.bytes());
-                progress.set_next_output(self.kept.next_output());
                 progress.set(phase, running.next_index(), running.next_offset.prev());
             }
             // The last published progress shows where the service has stopped.
             None if self.is_stopped => {}
             None => match self.outvoted_at {
                 Some(index) => progress.set(Phase::Outvoted, index, Offset::ZERO),
-                None if self.is_awaiting_commit() => {
-                    progress.set(Phase::AwaitingCommit, LogIndex::ZERO, Offset::ZERO);
-                }
                 None => progress.set(Phase::Idle, LogIndex::ZERO, Offset::ZERO),
             },
         }
@@ -641,15 +709,19 @@ impl ServiceRunner {
         let taken = self.queries.len() - before;
         let mut answered = 0;
         while answered < QUERIES_PER_STEP && !self.queries.is_empty() {
-            let next_offset = self.running.as_ref().map_or(Offset::ZERO, |running| running.next_offset);
+            // A process that is ahead within an entry would answer with events that the query's offset doesn't name.
+            let readable = self.running.as_ref().filter(|running| !running.machine.is_ahead());
+            let next_offset = readable.map_or(Offset::ZERO, |running| running.next_offset);
             let is_over = |query: &Query| query.offset < next_offset || query.deadline_ns <= self.now_ns;
             let Some(query) = self.queries.iter().position(is_over).and_then(|at| self.queries.remove(at))
             else {
                 break;
             };
             // A query gets no answer if its offset was not reached in time, or if the batcher has sent its client to another node.
-            let running = self.running.as_ref().filter(|_| query.offset < next_offset && query.claim.take());
+            let running = self.running.as_mut().filter(|_| query.offset < next_offset && query.claim.take());
             let answer = running.map(|running| running.answer(&query.question));
+            self.has_queried = true;
+            self.timing.note(Work::Query);
             self.events.push(ServiceEvent::Answered { number: query.number, answer });
             // The next query may take long.
             self.events.flush(&mut self.rings.events);
@@ -660,7 +732,7 @@ impl ServiceRunner {
 }
 
 /// A query can't change the state, so the service continues after a panic. Otherwise any client could stop it on all nodes.
-fn guard_query(query: impl FnOnce() -> Vec<u8>) -> Result<Vec<u8>, String> {
+fn guard_query<T>(query: impl FnOnce() -> T) -> Result<T, String> {
     guard(query).map_err(|text| format!("the service panicked at this query: {text}; correct the program"))
 }
 
@@ -673,10 +745,11 @@ fn check_answer_size(answer: Vec<u8>) -> Result<Vec<u8>, String> {
 
 fn defect(kind: ServiceKind, node: NodeId, offset: Offset, reason: &str) -> End {
     let noun = kind.noun();
-    let advice = if kind == ServiceKind::Program { "correct the program and " } else { "" };
-    End::Defect(format!(
-        "the {noun} stopped at offset {offset} on node {node}: {reason}; {advice}restart the node"
-    ))
+    let advice = match kind {
+        ServiceKind::Program => "correct the program and restart it, or use `tercet service skip`",
+        ServiceKind::Tables => "restart the node",
+    };
+    End::Defect(format!("the {noun} stopped at offset {offset} on node {node}: {reason}; {advice}"))
 }
 
 /// Calls the program. The error is the beginning of a panic's text.

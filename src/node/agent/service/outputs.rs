@@ -9,12 +9,12 @@
 
 use std::collections::VecDeque;
 
-use tercet_core::base::ids::{Offset, Sequence, Term};
+use tercet_core::base::ids::{Offset, Sequence};
 use tercet_core::base::limits::{EVENT_BYTES_MAX, WRITES_MAX};
 use tercet_core::entry::{EventView, checked_events, next_checked};
 
 use super::End;
-use super::rings::ServiceOutputs;
+use super::rings::{Leading, ServiceOutputs};
 use crate::agent::rings::ring::RingSender;
 
 /// Approximate memory that the outputs of an event need besides their bytes.
@@ -36,8 +36,8 @@ pub struct KeptOutputs {
     compared_bytes: usize,
     /// The sequence of the next output that the service computes.
     next_output: Sequence,
-    /// While this node leads: its term, and the next output for the batcher.
-    unsent: Option<(Term, Sequence)>,
+    /// While this node leads: the next output for the batcher.
+    unsent: Option<(Leading, Sequence)>,
 }
 
 impl KeptOutputs {
@@ -80,10 +80,10 @@ impl KeptOutputs {
         self.kept.push_back(outputs);
     }
 
-    /// In a new term, the outputs are sent from the first one that the log lacks.
-    pub(super) fn set_leading(&mut self, leading: Option<(Term, Sequence)>) {
-        if leading.map(|(term, _)| term) != self.unsent.map(|(term, _)| term) {
-            self.unsent = leading;
+    /// In a new term or after a skip, the outputs are sent from the first one that the log lacks.
+    pub(super) fn set_leading(&mut self, leading: Option<Leading>) {
+        if leading != self.unsent.map(|(leading, _)| leading) {
+            self.unsent = leading.map(|leading| (leading, leading.first_output));
         }
     }
 
@@ -92,15 +92,15 @@ impl KeptOutputs {
     }
 
     /// As leader: passes new outputs to the batcher. Returns the number of items.
-    pub(super) fn send(&mut self, ring: &mut RingSender<(Term, ServiceOutputs)>) -> usize {
-        let Some((term, next)) = self.unsent.filter(|_| self.has_unsent()) else { return 0 };
+    pub(super) fn send(&mut self, ring: &mut RingSender<(Leading, ServiceOutputs)>) -> usize {
+        let Some((leading, next)) = self.unsent.filter(|_| self.has_unsent()) else { return 0 };
         let first = self.kept.partition_point(|outputs| outputs.end() <= next);
         let mut sent = 0;
         for outputs in self.kept.range(first..) {
-            if ring.push((term, outputs.clone())).is_err() {
+            if ring.push((leading, outputs.clone())).is_err() {
                 break;
             }
-            self.unsent = Some((term, outputs.end()));
+            self.unsent = Some((leading, outputs.end()));
             sent += 1;
         }
         sent

@@ -7,6 +7,7 @@
 //! producer can repeat that call later. Any reply goes after an hour.
 //!
 //! If all replies need too much memory, those go that nobody is likely to wait for, and then those of the caller with the most bytes.
+//! For calls with ids, their topic takes the place of the caller.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::io::{self, Read};
@@ -18,6 +19,7 @@ use tercet_core::base::ids::{Offset, ProducerId, Sequence};
 use tercet_core::base::layout::{Layout, layout};
 use tercet_core::base::limits::STORED_REPLIES_BYTES_MAX as BYTES_MAX;
 use tercet_core::entry::{Erasure, EventView, ID_ATTRIBUTE, KEY_ATTRIBUTE, REPLY_ATTRIBUTE};
+use tercet_core::protocol::child::Rules;
 use tercet_core::protocol::client::{AckKind, ReplyKind, ReplyView};
 use tercet_core::protocol::erased::list_selectors;
 use twox_hash::XxHash3_64;
@@ -31,15 +33,16 @@ const AWAITED_NS: u64 = 60 * NS_PER_S;
 const ANY_PRODUCER: ProducerId = ProducerId(0);
 
 /// For the tables of `docs/internals/PROTOCOL.md`.
-pub const LAYOUTS: &[Layout] =
-    &[RepliesHeader::LAYOUT, StoredReply::LAYOUT, super::OwnSnapshotHeader::LAYOUT];
+pub const LAYOUTS: &[Layout] = &[RepliesHeader::LAYOUT, StoredReply::LAYOUT];
 
 layout! {
     struct RepliesHeader {
         /// The checksum of all replies that the service has given.
         sum: u64;
         /// The bytes of the stored replies, which follow.
-        bytes: u64, to BYTES_MAX;
+        bytes: u32, to BYTES_MAX;
+        /// 1: the service has passed a `tick`, so a rejected call has no dead letter.
+        has_final_rejections: bool, reserved 3;
     }
 }
 
@@ -112,6 +115,17 @@ struct Slot {
     head: StoredReply,
     /// Where its data begins, counted from the first byte that the queue has ever had.
     position: usize,
+    topic_crc: u32,
+    /// Its data is zeroed. The slot stays until those before it have gone, so that an erasure moves no other reply.
+    is_erased: bool,
+}
+
+/// Whose replies a queue has.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Owner {
+    /// The calls with ids in the topics with this checksum.
+    Topic(u32),
+    Caller(ProducerId),
 }
 
 /// Replies in the order of the log. One buffer has the data of all, so that a call needs no allocation.
@@ -121,11 +135,19 @@ struct Queue {
     data: Vec<u8>,
     /// The position of the first byte of `data`.
     start: usize,
+    /// Without the erased replies.
+    bytes: usize,
 }
 
 impl Queue {
-    fn push(&mut self, head: StoredReply, parts: [&[u8]; 3]) {
-        self.slots.push_back(Slot { head, position: self.start + self.data.len() });
+    fn push(&mut self, head: StoredReply, topic_crc: u32, parts: [&[u8]; 3]) {
+        self.slots.push_back(Slot {
+            head,
+            position: self.start + self.data.len(),
+            topic_crc,
+            is_erased: false,
+        });
+        self.bytes += head.total_bytes();
         parts.into_iter().for_each(|part| self.data.put(part));
     }
 
@@ -133,17 +155,30 @@ impl Queue {
         &self.data[slot.position - self.start..][..slot.head.data_bytes()]
     }
 
-    fn bytes(&self) -> usize {
-        let data_bytes = self.slots.front().map_or(0, |first| self.start + self.data.len() - first.position);
-        self.slots.len() * StoredReply::BYTES + data_bytes
+    /// Returns the bytes that it has freed.
+    fn erase(&mut self, topic_crcs: &BTreeSet<u32>, is_erased: impl Fn(&Slot, &[u8]) -> bool) -> usize {
+        let mut freed = 0;
+        for slot in
+            self.slots.iter_mut().filter(|slot| !slot.is_erased && topic_crcs.contains(&slot.topic_crc))
+        {
+            let data = &mut self.data[slot.position - self.start..][..slot.head.data_bytes()];
+            if is_erased(slot, data) {
+                data.fill(0);
+                slot.is_erased = true;
+                freed += slot.head.total_bytes();
+            }
+        }
+        self.bytes -= freed;
+        freed
     }
 
     /// Returns the bytes that it has freed.
     fn drop_while(&mut self, mut is_dropped: impl FnMut(&StoredReply) -> bool) -> usize {
         let mut freed = 0;
-        while let Some(slot) = self.slots.pop_front_if(|slot| is_dropped(&slot.head)) {
-            freed += slot.head.total_bytes();
+        while let Some(slot) = self.slots.pop_front_if(|slot| slot.is_erased || is_dropped(&slot.head)) {
+            freed += if slot.is_erased { 0 } else { slot.head.total_bytes() };
         }
+        self.bytes -= freed;
         let unused = self.slots.front().map_or(self.data.len(), |slot| slot.position - self.start);
         if 2 * unused > self.data.len() {
             self.data.drain(..unused);
@@ -162,7 +197,7 @@ impl Queue {
         let newest = self.slots.back().filter(|slot| place(&slot.head) == wanted);
         let search =
             || self.slots.get(self.slots.binary_search_by_key(&wanted, |slot| place(&slot.head)).ok()?);
-        let slot = newest.or_else(search)?;
+        let slot = newest.or_else(search).filter(|slot| !slot.is_erased)?;
         let data = self.data_of(slot);
         let kind = if slot.head.is_rejected { ReplyKind::Rejected } else { ReplyKind::Replied };
         Some(ReplyView { kind, body: &data[data.len() - slot.head.body_bytes as usize..] })
@@ -171,7 +206,7 @@ impl Queue {
 
 #[derive(Default)]
 pub struct StoredReplies {
-    queues: BTreeMap<ProducerId, Queue>,
+    queues: BTreeMap<Owner, Queue>,
     bytes: usize,
     sum: u64,
 }
@@ -201,7 +236,7 @@ impl StoredReplies {
             is_rejected,
             body_bytes: reply.body.len() as u32,
         };
-        if let Some(own) = self.queues.get_mut(&caller) {
+        if let Some(own) = self.queues.get_mut(&Owner::Caller(caller)) {
             self.bytes -= own.drop_while(|stored| stored.sequence < call.first_missing);
         }
         // The new reply is not sent yet, so it must not be among the dropped ones.
@@ -212,7 +247,13 @@ impl StoredReplies {
     }
 
     fn insert(&mut self, head: StoredReply, parts: [&[u8]; 3]) {
-        self.queues.entry(head.producer).or_default().push(head, parts);
+        let topic_crc = crc32(&parts[0][..head.topic_bytes.into()]);
+        let owner = if head.producer == ANY_PRODUCER {
+            Owner::Topic(topic_crc)
+        } else {
+            Owner::Caller(head.producer)
+        };
+        self.queues.entry(owner).or_default().push(head, topic_crc, parts);
         self.bytes += head.total_bytes();
     }
 
@@ -222,8 +263,8 @@ impl StoredReplies {
         };
         self.drop_first_if(is_unawaited);
         // Replies with ids can be many without a fault of any caller, and are the least likely to be asked for again.
-        let rank = |id: ProducerId, queue: &Queue| {
-            (id == ANY_PRODUCER && queue.bytes() > BYTES_MAX / 4, queue.bytes(), id)
+        let rank = |owner: Owner, queue: &Queue| {
+            (matches!(owner, Owner::Topic(_)) && queue.bytes > BYTES_MAX / 4, queue.bytes, owner)
         };
         let mut largest: BinaryHeap<_> = self.queues.iter().map(|(id, queue)| rank(*id, queue)).collect();
         while self.bytes + new_bytes > BYTES_MAX - FREED_BYTES {
@@ -253,15 +294,22 @@ impl StoredReplies {
         offset: Offset,
         kind: AckKind,
     ) -> ReplyView<'_> {
-        let own = self.queues.get(&caller).filter(|_| kind != AckKind::DuplicateId);
-        let by_id = || self.queues.get(&ANY_PRODUCER)?.find(offset.0, |stored| stored.offset.0);
+        let own = self.queues.get(&Owner::Caller(caller)).filter(|_| kind != AckKind::DuplicateId);
+        let by_id = || {
+            // The newest reply is the usual case, and needs no search within the queues.
+            let of_topics = || self.queues.range(..=Owner::Topic(u32::MAX)).map(|(_, queue)| queue);
+            let newest =
+                of_topics().filter(|queue| queue.slots.back().is_some_and(|slot| slot.head.offset == offset));
+            newest.chain(of_topics()).find_map(|queue| queue.find(offset.0, |stored| stored.offset.0))
+        };
         let found = own.and_then(|own| own.find(sequence.0, |stored| stored.sequence.0));
         found.or_else(by_id).unwrap_or(ReplyView::FORGOTTEN)
     }
 
     /// A deleted producer can't repeat its calls.
     pub(super) fn drop_producer(&mut self, id: ProducerId) {
-        self.bytes -= self.queues.remove(&id).map_or(0, |mut queue| queue.drop_while(|_| true));
+        self.bytes -=
+            self.queues.remove(&Owner::Caller(id)).map_or(0, |mut queue| queue.drop_while(|_| true));
     }
 
     pub(super) fn erase<'e>(&mut self, erasures: impl Iterator<Item = &'e Erasure>) {
@@ -270,42 +318,41 @@ impl StoredReplies {
             return;
         }
         let topic_crcs: BTreeSet<_> = ends.keys().map(|(topic_crc, _)| *topic_crc).collect();
-        let is_erased = |head: &StoredReply, data: &[u8]| {
+        let is_erased = |Slot { head, topic_crc, .. }: &Slot, data: &[u8]| {
             let (topic, rest) = data.split_at(head.topic_bytes.into());
-            let topic_crc = crc32(topic);
             let key = head.has_key.then(|| &rest[..head.key_bytes.into()]);
-            let covers = |selector| ends.get(&(topic_crc, selector)).is_some_and(|end| head.offset < *end);
-            topic_crcs.contains(&topic_crc)
-                && list_selectors(&String::from_utf8_lossy(topic), head.offset, key).into_iter().any(covers)
+            let covers = |selector| ends.get(&(*topic_crc, selector)).is_some_and(|end| head.offset < *end);
+            list_selectors(&String::from_utf8_lossy(topic), head.offset, key).into_iter().any(covers)
         };
-        self.bytes = 0;
-        for queue in std::mem::take(&mut self.queues).values() {
-            for slot in queue.slots.iter().filter(|slot| !is_erased(&slot.head, queue.data_of(slot))) {
-                self.insert(slot.head, [queue.data_of(slot), &[], &[]]);
+        for (owner, queue) in &mut self.queues {
+            if !matches!(owner, Owner::Topic(crc) if !topic_crcs.contains(crc)) {
+                self.bytes -= queue.erase(&topic_crcs, is_erased);
             }
         }
     }
 
     /// The beginning of a snapshot. The program's bytes follow.
-    pub fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self, rules: Rules) -> Vec<u8> {
         let mut out = Vec::with_capacity(RepliesHeader::BYTES + self.bytes);
-        out.put(&RepliesHeader { sum: self.sum, bytes: self.bytes as u64 }.encode());
-        for queue in self.queues.values() {
-            for slot in &queue.slots {
-                out.put(&slot.head.encode());
-                out.put(queue.data_of(slot));
-            }
+        let has_final_rejections = rules >= Rules::WithFinalRejections;
+        out.put(&RepliesHeader { sum: self.sum, bytes: self.bytes as u32, has_final_rejections }.encode());
+        let all = self.queues.values().flat_map(|queue| queue.slots.iter().map(move |slot| (slot, queue)));
+        let mut slots = Vec::from_iter(all.filter(|(slot, _)| !slot.is_erased));
+        slots.sort_by_key(|(slot, _)| (slot.head.producer, slot.head.offset));
+        for (slot, queue) in slots {
+            out.put(&slot.head.encode());
+            out.put(queue.data_of(slot));
         }
         assert_eq!(out.len(), RepliesHeader::BYTES + self.bytes, "each reply is counted once");
         out
     }
 
     /// Reads the beginning of a snapshot.
-    pub fn read(state: &mut dyn Read) -> io::Result<Self> {
+    pub fn read(state: &mut dyn Read) -> io::Result<(Self, Rules)> {
         let invalid = || io::Error::other("its stored replies are invalid");
         let mut header = [0; RepliesHeader::BYTES];
         state.read_exact(&mut header)?;
-        let RepliesHeader { sum, bytes } =
+        let RepliesHeader { sum, bytes, has_final_rejections } =
             RepliesHeader::parse(&mut ByteReader::new(&header)).map_err(|_| invalid())?;
         let mut all = vec![0; bytes as usize];
         state.read_exact(&mut all)?;
@@ -315,7 +362,7 @@ impl StoredReplies {
             let head = StoredReply::parse(&mut reader).map_err(|_| invalid())?;
             replies.insert(head, [reader.take(head.data_bytes()).map_err(|_| invalid())?, &[], &[]]);
         }
-        Ok(replies)
+        Ok((replies, if has_final_rejections { Rules::WithFinalRejections } else { Rules::WithCalls }))
     }
 }
 
@@ -324,7 +371,9 @@ mod tests {
     use tercet_core::base::ids::LogIndex;
     use tercet_core::protocol::erased::Erased;
 
-    use super::{AckKind, Call, Erasure, Offset, ProducerId, ReplyKind, ReplyView, Sequence, StoredReplies};
+    use super::{
+        AckKind, Call, Erasure, Offset, ProducerId, ReplyKind, ReplyView, Rules, Sequence, StoredReplies,
+    };
 
     /// In these tests, a call's sequence is also its offset.
     fn call(sequence: u64, first_missing: u64) -> Call<'static> {
@@ -377,6 +426,15 @@ mod tests {
     }
 
     #[test]
+    fn busy_topic_displaces_no_reply_of_another() {
+        let replies = &mut StoredReplies::default();
+        add(replies, 1, &Call { has_id: true, topic: "payments", ..call(1, 1) }, b"small");
+        (2..=21)
+            .for_each(|number| add(replies, 1, &Call { has_id: true, ..call(number, 1) }, &vec![0; 1 << 20]));
+        assert_eq!(list(replies, 1), Vec::from_iter([1].into_iter().chain(8..=21)));
+    }
+
+    #[test]
     fn newest_reply_is_never_dropped() {
         let replies = &mut StoredReplies::default();
         for caller in 1..=40 {
@@ -411,9 +469,10 @@ mod tests {
             }
         });
         replies.erase(erasures.iter());
-        let snapshot = replies.encode();
+        let snapshot = replies.encode(Rules::WithFinalRejections);
         assert!(!snapshot.windows(6).any(|bytes| bytes == b"secret"));
-        let loaded = StoredReplies::read(&mut &snapshot[..]).unwrap();
+        let (loaded, rules) = StoredReplies::read(&mut &snapshot[..]).unwrap();
+        assert_eq!((list(replies, 1), rules), (vec![2, 3], Rules::WithFinalRejections));
         assert_eq!((list(&loaded, 1), loaded.sum()), (vec![2, 3], replies.sum()));
     }
 }

@@ -10,16 +10,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 
 use tercet_core::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
-use tercet_core::entry::{ClockTimes, DueClock, Entry, EntryKind, Proof, StatePart};
+use tercet_core::entry::{ClockTimes, DueClock, Entry, EntryKind, Proof, Skips, StatePart};
 use tercet_core::metrics::Counter;
 use tercet_core::protocol::client::AckRun;
 
 use super::question::{Answer, Question};
+use super::timing::Slowest;
 use crate::agent::rings::commands::ConnectionId;
 use crate::agent::rings::control::CommitTail;
 use crate::agent::rings::ring::{RingReceiver, RingSender, WakeHandle, ring};
 use crate::log::ReadError;
-use crate::protocol::peer::Vote;
+use crate::protocol::peer::{TickSum, Vote};
 use crate::stream::SavedState;
 use crate::tables::{Tables, TotalSize};
 
@@ -36,28 +37,28 @@ pub struct ServiceAssignment {
     pub next_offset: Offset,
     /// All parts of the snapshot `saved` are in the log at or before this index.
     pub valid_at: LogIndex,
-    /// Since its start, this node has applied all that a leader has called committed. Until then, it may know an older snapshot than it
-    /// knew before the start.
-    pub is_confirmed: bool,
+    pub skips: Skips,
     pub log_start: LogIndex,
-    /// This node leads in this term, and writes the outputs from this one on.
-    pub leading: Option<(Term, Sequence)>,
+    pub leading: Option<Leading>,
     pub save: Option<SaveOrder>,
     /// Nobody waits for the votes of comparisons up to this entry.
     pub compares_after: LogIndex,
-    pub outvote: Option<Outvote>,
-    /// The comparison at this entry needs to know whether the bytes are stable.
-    pub test_at: LogIndex,
+    /// The service doesn't vote at the entries that were in the log at the node's start. A `save` that crashes would crash again there.
+    pub log_end_at_start: LogIndex,
+    /// The last entry at which a majority had another state than this node.
+    pub outvoted_at: LogIndex,
     /// This leader's tables are full, and have applied this event. They reply with [`ServiceEvent::Rows`].
     pub full_at: Option<Offset>,
 }
 
-/// At a comparison, a majority had another state than this node.
+/// This node leads, and writes the outputs. The batcher takes only those that were computed for its present term and skips.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Outvote {
-    /// The `compare` entry.
-    pub index: LogIndex,
-    pub is_by_bytes: bool,
+pub struct Leading {
+    pub term: Term,
+    /// The skip that was given last.
+    pub last_skip: Offset,
+    /// The first output that the log lacked at that time.
+    pub first_output: Sequence,
 }
 
 /// Batcher to service: calls that are committed.
@@ -158,17 +159,18 @@ pub enum ServiceEvent {
         problem: Option<String>,
     },
     Voted(Vote),
-    /// The service has tested whether it saves one state as the same bytes, or as those of the majority.
-    BytesTested {
-        is_stable: bool,
-    },
+    Ticked(TickSum),
+    /// The build that the service's process has named.
+    Version(String),
+    /// The service has dropped its state, and begins again from the snapshot.
+    Restarted,
     /// The service has dropped its state, for the majority's or for a trusted one.
     Outvoted {
         is_by_operator: bool,
     },
     /// The rows of full tables. The leader accepts puts that make none of them larger.
     Rows(Box<Tables>),
-    /// The service has stopped for good. The text is for the operator.
+    /// The service has stopped until a restart. The text is for the operator.
     Stopped(String),
 }
 
@@ -177,8 +179,6 @@ pub enum ServiceEvent {
 pub enum Phase {
     /// It has no state machine.
     Idle,
-    /// It has no state machine, and waits until the node knows which snapshot is the newest.
-    AwaitingCommit,
     Loading,
     Running,
     Paused,
@@ -196,7 +196,7 @@ pub struct ProgressView {
     pub offset: Offset,
 }
 
-/// How far the service is. Only the service writes this.
+/// How far the service is. Only the service writes this, except for `restart_orders`.
 #[derive(Default)]
 pub struct Progress {
     phase: AtomicU64,
@@ -205,8 +205,11 @@ pub struct Progress {
     next_output: AtomicU64,
     taken_bytes: AtomicU64,
     reply_bytes: AtomicU64,
-    /// Zero: the node has no own snapshot.
-    oldest_file: AtomicU64,
+    answered_output: AtomicU64,
+    slowest_offset: AtomicU64,
+    slowest_ns: AtomicU64,
+    /// A service that waits for its process takes no assignments, but looks at this count.
+    restart_orders: AtomicU64,
     table_rows: AtomicU64,
     table_bytes: AtomicU64,
     due_rows: AtomicU64,
@@ -222,7 +225,7 @@ impl Progress {
     }
 
     pub(super) fn set_offset(&self, offset: Offset) {
-        self.offset.store(offset.0, Ordering::Relaxed);
+        self.offset.store(offset.0, Ordering::Release);
     }
 
     pub(super) fn set_next_output(&self, next_output: Sequence) {
@@ -243,13 +246,33 @@ impl Progress {
         self.reply_bytes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_oldest_file(&self, next_index: Option<LogIndex>) {
-        self.oldest_file.store(next_index.unwrap_or_default().0, Ordering::Relaxed);
+    pub(super) fn set_answered_output(&self, next_output: Sequence) {
+        self.answered_output.store(next_output.0, Ordering::Release);
     }
 
-    /// Whether this node may have an own snapshot that lacks this entry.
-    pub fn has_file_before(&self, index: LogIndex) -> bool {
-        (1..=index.0).contains(&self.oldest_file.load(Ordering::Relaxed))
+    /// The first output after those of the last call that the service has applied.
+    pub fn answered_output(&self) -> Sequence {
+        Sequence(self.answered_output.load(Ordering::Acquire))
+    }
+
+    pub(super) fn set_slowest(&self, Slowest { offset, ns }: Slowest) {
+        self.slowest_offset.store(offset.0, Ordering::Relaxed);
+        self.slowest_ns.store(ns, Ordering::Relaxed);
+    }
+
+    pub fn slowest(&self) -> Slowest {
+        Slowest {
+            offset: Offset(self.slowest_offset.load(Ordering::Relaxed)),
+            ns: self.slowest_ns.load(Ordering::Relaxed),
+        }
+    }
+
+    pub fn order_restart(&self) {
+        self.restart_orders.fetch_add(1, Ordering::Release);
+    }
+
+    pub(super) fn last_restart_order(&self) -> u64 {
+        self.restart_orders.load(Ordering::Acquire)
     }
 
     pub(super) fn set_size(&self, TotalSize { rows, bytes }: TotalSize) {
@@ -295,17 +318,10 @@ impl Progress {
     }
 
     pub fn get(&self) -> ProgressView {
-        let phases = [
-            Phase::Idle,
-            Phase::AwaitingCommit,
-            Phase::Loading,
-            Phase::Running,
-            Phase::Paused,
-            Phase::Outvoted,
-        ];
+        let phases = [Phase::Idle, Phase::Loading, Phase::Running, Phase::Paused, Phase::Outvoted];
         let phase = phases[self.phase.load(Ordering::Acquire) as usize];
         let next_index = LogIndex(self.next_index.load(Ordering::Acquire));
-        ProgressView { phase, next_index, offset: Offset(self.offset.load(Ordering::Relaxed)) }
+        ProgressView { phase, next_index, offset: Offset(self.offset.load(Ordering::Acquire)) }
     }
 
     /// The bytes of all entries that the service has taken from the batcher's ring.
@@ -327,10 +343,10 @@ pub enum Wanted {
 
 impl Wanted {
     pub const fn includes(self, kind: EntryKind) -> bool {
-        use EntryKind::{Compare, Configuration, DeleteProducer, Events, ServiceState};
+        use EntryKind::{Compare, Configuration, DeleteProducer, Events, ServiceState, Tick};
         matches!(
             (self, kind),
-            (Self::Inputs, Events | Compare | Configuration | DeleteProducer)
+            (Self::Inputs, Events | Tick | Compare | Configuration | DeleteProducer)
                 | (Self::Outputs(_), Events)
                 | (Self::StateParts, ServiceState)
                 | (Self::All, _)
@@ -365,14 +381,14 @@ pub struct ReadEntries {
 /// The batcher's ends.
 pub struct BatcherServiceRings {
     /// A push doesn't wake the service, because the tables need not apply each entry at once. The batcher decides when to use `wake`.
-    pub entries: RingSender<Entry>,
+    /// Each entry has the time of its commit.
+    pub entries: RingSender<(Entry, u64)>,
     pub wake: WakeHandle,
     pub assignments: RingSender<Option<ServiceAssignment>>,
     pub queries: RingSender<Query>,
     /// The batcher's `Context` takes this end.
     pub acked: Option<RingSender<AckedCalls>>,
-    /// Each item has the term for which its outputs were sent.
-    pub outputs: RingReceiver<(Term, ServiceOutputs)>,
+    pub outputs: RingReceiver<(Leading, ServiceOutputs)>,
     pub events: RingReceiver<ServiceEvent>,
     pub progress: Arc<Progress>,
 }
@@ -408,7 +424,7 @@ pub struct ReaderServiceRings {
 pub struct ServiceRings {
     pub(super) assignments: RingReceiver<Option<ServiceAssignment>>,
     pub(super) queries: RingReceiver<Query>,
-    pub(super) outputs: RingSender<(Term, ServiceOutputs)>,
+    pub(super) outputs: RingSender<(Leading, ServiceOutputs)>,
     pub(super) events: RingSender<ServiceEvent>,
     pub(super) wake_batcher: WakeHandle,
     pub(super) progress: Arc<Progress>,
@@ -416,7 +432,7 @@ pub struct ServiceRings {
 
 /// The service's ends for entries.
 pub struct FeedRings {
-    pub(super) entries: RingReceiver<Entry>,
+    pub(super) entries: RingReceiver<(Entry, u64)>,
     pub(super) requests: RingSender<ReadRequest>,
     pub(super) replies: RingReceiver<ReadReply>,
     pub(super) commit_tail: CommitTail,
@@ -449,8 +465,6 @@ pub struct AgentWakes {
 pub fn service_rings(agents: AgentWakes, service: WakeHandle, commit_tail: CommitTail) -> AllServiceRings {
     let AgentWakes { batcher, reader, dispatcher } = agents;
     let progress = Arc::new(Progress::default());
-    // Until the service has listed its files, any erasure may have a copy there.
-    progress.set_oldest_file(Some(LogIndex(1)));
     let (acked_out, acked) = ring(8192, service.clone(), Counter::detached());
     let (for_callers, from_service) = ring(4096, dispatcher, Counter::detached());
     let taken_bytes = Arc::<AtomicU64>::default();

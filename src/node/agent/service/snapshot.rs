@@ -5,18 +5,20 @@
 //! parts.
 //!
 //! [`Saver`] starts that thread. It sets a marker in a file during each snapshot, to detect snapshots that crash the process. Only the
-//! batcher puts the parts into the log. For a comparison, the same bytes also go into a checksum, and into the node's own file.
+//! batcher puts the parts into the log. For a comparison, the same bytes also go into a checksum.
 
+use std::hash::Hasher;
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, SyncSender};
 
 use parking_lot::Mutex;
-use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::ids::{LogIndex, Offset, Sequence};
 use tercet_core::entry::{Entry, STATE_PART_BYTES_MAX, StatePart};
+use twox_hash::XxHash3_64;
 
 use super::feed::{Cursor, Feed};
-use super::own_snapshots::{Checksum, NewFile, OwnSnapshotHeader, SnapshotFiles};
+use super::marker::ENDS_MAX;
 use super::rings::{SavePiece, Wanted};
 use super::{End, Machine, Marker, RunSave, ServiceLimits, WriteState, guard, shorten};
 use crate::agent::rings::control::Control;
@@ -129,22 +131,10 @@ impl Read for StateReader<'_> {
 #[derive(Default)]
 pub(super) struct Destinations {
     pub log: Option<SyncSender<SavePiece>>,
-    pub file: Option<(Arc<dyn SnapshotFiles>, OwnSnapshotHeader)>,
-    /// The encoded replies, which precede the program's bytes in both.
+    /// The encoded replies, which precede the program's bytes in the log.
     pub replies: Vec<u8>,
     /// Gets the checksum of the program's bytes.
-    pub result: Option<Sender<Copied>>,
-}
-
-pub(super) struct Copied {
-    pub checksum: Result<u64, String>,
-    pub file: io::Result<()>,
-}
-
-impl Copied {
-    pub(super) const fn failed(text: String) -> Self {
-        Self { checksum: Err(text), file: Ok(()) }
-    }
+    pub result: Option<Sender<Result<u64, String>>>,
 }
 
 /// Starts the closures that write states.
@@ -155,8 +145,8 @@ pub(super) struct Saver {
     last_request: u64,
     /// The crash marker, which is set during a snapshot. The writing closure has a clone of the `Arc`, which `is_writing` detects.
     marker: Arc<Mutex<Marker>>,
-    /// Saves have ended the process too often, so there is none until the next start.
-    has_crashed_often: bool,
+    /// How often saves have ended the node or the service's process. At the limit, there is no save until the node's next start.
+    ends: u64,
 }
 
 impl Saver {
@@ -166,15 +156,8 @@ impl Saver {
         wake_batcher: WakeHandle,
         limits: ServiceLimits,
     ) -> Self {
-        let has_crashed_often = marker.count_ends().is_some();
-        Self {
-            run,
-            wake_batcher,
-            limits,
-            last_request: 0,
-            marker: Arc::new(Mutex::new(marker)),
-            has_crashed_often,
-        }
+        let ends = marker.count_ends().map_or(0, |_| ENDS_MAX);
+        Self { run, wake_batcher, limits, last_request: 0, marker: Arc::new(Mutex::new(marker)), ends }
     }
 
     /// Stores the request's number, and returns whether the request is new. Later assignments can repeat a request.
@@ -184,13 +167,17 @@ impl Saver {
         is_new
     }
 
+    pub(super) const fn note_end_of_process(&mut self) {
+        self.ends += 1;
+    }
+
     /// Whether the closure of a save runs.
     pub(super) fn is_writing(&self) -> bool {
         Arc::strong_count(&self.marker) > 1
     }
 
     /// Copies the state and starts writing it, or sends the error. A snapshot changes no state, so the service continues either way.
-    pub(super) fn start(&self, machine: &Machine, destinations: Destinations) {
+    pub(super) fn start(&self, machine: &mut Machine, destinations: Destinations) {
         let log = destinations.log.clone();
         let result = destinations.result.clone();
         // Closures that hang must not fill the memory with copies.
@@ -200,25 +187,24 @@ impl Saver {
         };
         if let Err(text) = started {
             let _ = log.map(|log| log.try_send(SavePiece::End(Err(text.clone()))));
-            let _ = result.map(|result| result.send(Copied::failed(text)));
+            let _ = result.map(|result| result.send(Err(text)));
         }
     }
 
-    fn try_start(&self, machine: &Machine, destinations: Destinations) -> Result<(), String> {
-        if self.has_crashed_often {
+    fn try_start(&self, machine: &mut Machine, destinations: Destinations) -> Result<(), String> {
+        if self.ends >= ENDS_MAX {
             return Err("the process ended three times during a save".to_owned());
         }
         // The marker counts crashes at the same offset. A constant offset makes it count the crashes of all snapshots together.
-        self.marker.lock().set(Offset(1));
-        let write = guard(|| machine.save())?;
+        self.marker.lock().set(Offset(1), Sequence::ZERO);
+        let write = guard(|| machine.save()).flatten().map_err(|text| shorten(&text))?;
         let wake = self.wake_batcher.clone();
         let part_bytes = self.limits.part_bytes;
-        let Destinations { log, file, replies, result } = destinations;
+        let Destinations { log, replies, result } = destinations;
         let log = log.map(|sender| StateWriter { sender, wake, part: Vec::new(), part_bytes });
         let marker = Arc::clone(&self.marker);
         let started = (self.run)(Box::new(move || {
-            let file = file.map(|(files, header)| NewFile::create(files, header));
-            let mut copy = StateCopy { log, file, checksum: result.is_some().then(Checksum::default) };
+            let mut copy = StateCopy { log, checksum: result.is_some().then(XxHash3_64::default) };
             let written = copy.write_state(&replies, write);
             marker.lock().reset();
             // The next comparison can follow as soon as this one has its result.
@@ -233,8 +219,7 @@ impl Saver {
 /// Passes a state to all of its destinations.
 struct StateCopy {
     log: Option<StateWriter>,
-    file: Option<NewFile>,
-    checksum: Option<Checksum>,
+    checksum: Option<XxHash3_64>,
 }
 
 impl StateCopy {
@@ -249,7 +234,6 @@ impl StateCopy {
     }
 
     fn store(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.iter_mut().for_each(|file| file.add(bytes));
         let sent = self.log.as_mut().map_or(Ok(()), |log| log.write_all(bytes));
         if sent.is_err() && self.checksum.is_some() {
             // The batcher has given up the snapshot, but the comparison still needs this node's vote.
@@ -259,16 +243,15 @@ impl StateCopy {
         sent
     }
 
-    fn finish(self, written: Result<(), String>) -> Copied {
+    fn finish(self, written: Result<(), String>) -> Result<u64, String> {
         self.log.into_iter().for_each(|log| log.finish(written.clone()));
-        let file = self.file.map_or(Ok(()), |file| file.finish(written.is_ok()));
-        Copied { checksum: written.map(|()| self.checksum.unwrap_or_default().value()), file }
+        written.map(|()| self.checksum.unwrap_or_default().finish())
     }
 }
 
 impl Write for StateCopy {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.checksum.iter_mut().try_for_each(|checksum| checksum.write_all(bytes))?;
+        self.checksum.iter_mut().for_each(|checksum| Hasher::write(checksum, bytes));
         self.store(bytes).map(|()| bytes.len())
     }
 

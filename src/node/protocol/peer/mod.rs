@@ -24,7 +24,10 @@ pub use raft::{
     APPEND_ENTRIES_MAX, APPEND_ENTRY_BYTES_MAX, AppendHeader, encode_append_header, encode_message,
 };
 pub use repair::{CopyState, RepairMessage, encode_repair_header};
-pub use report::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport, Vote, VoteReport};
+pub use report::{
+    DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport, TICK_SUMS_MAX, TickSum, Vote,
+    VoteReport,
+};
 
 use tercet_core::base::ids::{EntryId, GroupId};
 use tercet_core::entry::{Entry, EntryError};

@@ -16,12 +16,19 @@ use tercet_core::entry::{
 };
 
 use super::output::ServiceOutput;
-use crate::service::{Place, to_stored};
 use crate::tables::Tables;
 
 /// 2020-01-01T00:00:00Z.
 const START_UNIX_NS: u64 = 1_577_836_800 * NS_PER_S;
 const PRODUCER: &str = "service-test";
+
+/// Where and when an event was written.
+#[derive(Clone, Copy)]
+struct Place {
+    offset: u64,
+    index: u64,
+    written_unix_ns: u64,
+}
 
 pub(super) struct LoggedEvent {
     place: Place,
@@ -35,7 +42,8 @@ impl LoggedEvent {
     }
 
     pub fn stored(&self) -> StoredEvent<'_> {
-        to_stored(&self.view(), &self.producer, self.place)
+        let Place { offset, index, written_unix_ns } = self.place;
+        StoredEvent::from_view(&self.view(), &self.producer, offset, index, written_unix_ns)
     }
 
     pub fn to_output(&self) -> ServiceOutput {

@@ -16,23 +16,26 @@ mod replay;
 mod short;
 
 pub use self::output::{ServiceOutput, ServiceReply};
-pub use self::replay::{Difference, ReplayError, ReplaySource, replay_from_each_snapshot};
+pub use self::replay::{
+    Difference, ReplayError, ReplaySource, Replayed, replay_from_each_snapshot, replay_machine,
+};
 
 use std::fmt;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_client::{Error, Event, check_service_name};
+use tercet_client::{AppliedOutputs, Error, Event, Service, StoredEvent, check_service_name};
 use tercet_core::base::ids::Sequence;
 use tercet_core::base::limits::QUERY_BYTES_MAX;
 use tercet_core::entry::REPLY_ATTRIBUTE;
+use tercet_core::protocol::child::Rules;
 use tercet_core::protocol::client::{ReplyKind, ReplyView};
 
 use self::log::{Log, LoggedEvent, Published};
 use self::repeat::{Repetition, Step};
-use self::replay::Replayed;
-use super::{Adapter, Service};
+use self::replay::Continued;
+use super::Adapter;
 
 /// The maximum number of timers that are both set and fired at one instant.
 const IMMEDIATE_TIMERS_MAX: u64 = 10_000;
@@ -54,7 +57,7 @@ const IMMEDIATE_TIMERS_MAX: u64 = 10_000;
 /// # }
 /// ```
 ///
-/// The test finds only mistakes that reach an output, a reply, an answer or the `hash`. So end it with queries for all parts of the state.
+/// The test finds only mistakes that reach an output, a reply, an answer, the `hash` or the saved bytes. So end it with queries for all parts of the state.
 pub struct ServiceTest<S> {
     adapter: Adapter<S>,
     log: Log,
@@ -70,7 +73,7 @@ impl<S: Service> ServiceTest<S> {
     /// one service exists at a time.
     ///
     /// # Panics
-    /// A repetition has another output, reply, answer or `hash`, `save` or `load` fails, `load` leaves bytes unread, the service panics, or the
+    /// A repetition has another output, reply, answer or `hash`, or without `hash` other saved bytes. Or `save` or `load` fails, `load` leaves bytes unread, the service panics, or the
     /// name is not allowed.
     #[track_caller]
     pub fn run<T>(name: &str, create: impl Fn() -> S, test: impl FnOnce(&mut Self) -> T) -> T {
@@ -82,10 +85,8 @@ impl<S: Service> ServiceTest<S> {
         let mut first =
             Self { adapter: create(), log: Log::new(), next_output: Sequence(1), steps: Vec::new() };
         let result = test(&mut first);
-        let hash = first.adapter.service.hash();
-        if hash.is_some() || !matches!(first.steps.last(), Some(Step::Query { .. })) {
-            first.steps.push(Step::End { last_offset: first.log.last_offset(), hash });
-        }
+        let state = repeat::summarize(&first.adapter.service);
+        first.steps.push(Step::End { last_offset: first.log.last_offset(), state });
         // `create` may empty a state that all instances share.
         drop(first.adapter);
         let repetition = Repetition { create: &create, steps: &first.steps };
@@ -121,7 +122,7 @@ impl<S: Service> ServiceTest<S> {
         range: impl RangeBounds<u64>,
     ) -> Result<Self, ReplayError> {
         let mut adapter = Adapter::new(name.into(), create());
-        let Replayed { log, next_output } = replay::replay(&mut adapter, source.into(), &range)?;
+        let Continued { log, next_output } = replay::replay(name, &mut adapter, source.into(), &range)?;
         Ok(Self { adapter, log, next_output, steps: Vec::new() })
     }
 
@@ -247,13 +248,19 @@ impl<S: Service> ServiceTest<S> {
             let next_output = self.next_output;
             let applied = self.adapter.apply_event(event.stored(), next_output);
             self.next_output = next_output.plus(applied.count.into());
-            let written = self.log.append(&self.adapter.name, &applied.bytes);
+            let written = self.log.append(self.adapter.applier.name(), &applied.bytes);
             outputs.extend(written.iter().map(LoggedEvent::to_output));
-            let reply_kind = self.adapter.reply_kind;
-            let reply = self.adapter.reply.clone();
+            let ReplyView { kind: reply_kind, body } = self.adapter.applier.reply();
+            let reply = body.to_vec();
             self.steps.push(Step::Event { event, next_output, outputs: applied.bytes, reply_kind, reply });
         }
         outputs
+    }
+}
+
+impl<S: Service> Adapter<S> {
+    fn apply_event(&mut self, event: StoredEvent<'_>, next_output: Sequence) -> AppliedOutputs {
+        self.applier.apply_stored(&mut self.service, event, Rules::WithFinalRejections, next_output)
     }
 }
 
@@ -267,6 +274,6 @@ fn assert_fits(part: &str, bytes: usize) {
 
 impl<S> fmt::Debug for ServiceTest<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ServiceTest('{}' at offset {})", self.adapter.name, self.log.last_offset())
+        write!(f, "ServiceTest('{}' at offset {})", self.adapter.applier.name(), self.log.last_offset())
     }
 }

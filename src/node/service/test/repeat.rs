@@ -1,11 +1,11 @@
 //! Repeats the record of a test on new services, and names the cause of a difference.
 //!
-//! Two correct snapshots of one state can differ, for example in the order of a `HashMap`. So this compares only outputs, replies, answers
-//! and the last `hash`.
+//! It compares outputs, replies and answers. At the end, it compares the states as the nodes do: by `hash`, or else by the saved bytes.
 //! A difference doesn't show its cause. The cause follows from the mildest run that still has a difference.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use tercet_client::{Service, WriteState};
 use tercet_core::base::ids::Sequence;
 use tercet_core::entry::checked_events;
 use tercet_core::protocol::client::ReplyKind;
@@ -13,7 +13,7 @@ use tercet_core::protocol::client::ReplyKind;
 use super::describe::{contrast, contrast_outputs, describe_event, quote};
 use super::log::LoggedEvent;
 use super::short::{ShortReader, ShortWriter};
-use crate::service::{Adapter, Service, WriteState};
+use crate::service::Adapter;
 
 /// Each restart costs the size of the state. Events and queries each have this limit.
 const RESTARTS_MAX: usize = 1000;
@@ -44,11 +44,27 @@ pub(super) enum Step {
         request: Vec<u8>,
         answer: Vec<u8>,
     },
-    /// It calls only `hash`. Each step gets a restart before it, so this one takes the last event's state through a snapshot.
+    /// It only compares the state. Each step gets a restart before it, so this one takes the last event's state through a snapshot.
     End {
         last_offset: u64,
-        hash: Option<u64>,
+        state: Summary,
     },
+}
+
+/// What the nodes compare of a state.
+#[derive(PartialEq, Eq)]
+pub(super) enum Summary {
+    Hash(u64),
+    /// `None`: the save has failed, which a restart explains better.
+    Bytes(Option<Vec<u8>>),
+}
+
+pub(super) fn summarize(service: &impl Service) -> Summary {
+    let save = || {
+        let mut bytes = Vec::new();
+        catch_panic(|| service.save()(&mut bytes).map_err(|error| error.to_string())).ok().map(|()| bytes)
+    };
+    service.hash().map_or_else(|| Summary::Bytes(save()), Summary::Hash)
 }
 
 impl Step {
@@ -79,7 +95,7 @@ impl Step {
         let compared = catch_panic(|| match self {
             Self::Event { event, next_output, outputs, reply, .. } => {
                 compare_outputs(&adapter.apply_event(event.stored(), *next_output).bytes, outputs)?;
-                match &adapter.reply {
+                match adapter.applier.reply().body {
                     found if found == reply => Ok(()),
                     found => Err(format!("has the reply {}", contrast(found, reply))),
                 }
@@ -88,8 +104,11 @@ impl Step {
                 found if found == *answer => Ok(()),
                 found => Err(format!("returns {}", contrast(&found, answer))),
             },
-            Self::End { hash, .. } if adapter.service.hash() == *hash => Ok(()),
-            Self::End { .. } => Err("has another `hash`".to_owned()),
+            Self::End { state, .. } => match summarize(&adapter.service) {
+                found if found == *state => Ok(()),
+                Summary::Hash(_) => Err("has another `hash`".to_owned()),
+                Summary::Bytes(_) => Err("is saved as other bytes, and the service has no `hash`".to_owned()),
+            },
         });
         compared.map_err(|difference| format!("{} {difference}", self.describe()))
     }

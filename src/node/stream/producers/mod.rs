@@ -126,7 +126,7 @@ impl Producers {
         let mut applied = Applied::Nothing;
         let mut configuration = None;
         match header.kind {
-            EntryKind::Noop | EntryKind::BeginTables | EntryKind::Compare => {}
+            EntryKind::Noop | EntryKind::BeginTables | EntryKind::Compare | EntryKind::Tick => {}
             EntryKind::Trim => self.table.late_parts.note_trim(entry.trim()?.offset),
             EntryKind::Advance => {
                 for item @ AdvanceItem { to, .. } in entry.positions()?.items() {
@@ -268,6 +268,7 @@ impl Producers {
             | EntryKind::Trim
             | EntryKind::ServiceState
             | EntryKind::BeginTables
+            | EntryKind::Tick
             | EntryKind::Compare => self.overlay.end_staging(std::iter::empty()),
             EntryKind::Advance => {
                 let positions = entry.positions()?;

@@ -171,6 +171,7 @@ typedef struct tercet_cluster tercet_cluster;
 typedef struct tercet_publisher tercet_publisher;
 typedef struct tercet_shared_publisher tercet_shared_publisher;
 typedef struct tercet_caller tercet_caller;
+typedef struct tercet_service tercet_service;
 typedef struct tercet_subscriber tercet_subscriber;
 typedef struct tercet_consumer tercet_consumer;
 typedef struct tercet_table tercet_table;
@@ -567,6 +568,37 @@ int tercet_transactions_commit_with_input(tercet_transactions *transactions, ter
                                           const tercet_condition *conditions, size_t condition_count,
                                           const tercet_write *writes, size_t write_count, tercet_committed *committed);
 void tercet_transactions_free(tercet_transactions *transactions);
+
+/* Service (docs/SERVICES.md): a state machine in a process that a node has started. For one thread. */
+enum {
+  TERCET_TASK_APPLY = 1, /* Apply `event`. Add its outputs, and the reply if it is a call. */
+  TERCET_TASK_QUERY = 2, /* `bytes` is a request. Write the answer, and change nothing. */
+  TERCET_TASK_HASH = 3,  /* Set a hash of the state. Without one, equal states must save equal bytes. */
+  TERCET_TASK_SAVE = 4,  /* Write the state. */
+  TERCET_TASK_LOAD = 5   /* Replace the state by the one in `bytes`. */
+};
+/* Takes over the standard input. `version` names the build in up to 64 bytes. NULL: a checksum of the program. */
+int tercet_service_open(const char *version, tercet_service **service);
+/* Ends the last task, waits for the next one, and returns its kind. 0: the node has stopped, so exit. After an error,
+ * exit too. `event` and `bytes` are valid until the next call of this function. */
+int tercet_service_next(tercet_service *service, const tercet_stored_event **event, tercet_bytes *bytes);
+/* The outputs of TERCET_TASK_APPLY. An error of these functions fails the task. */
+int tercet_service_reply(tercet_service *service, tercet_bytes body);
+int tercet_service_send(tercet_service *service, tercet_bytes topic, tercet_bytes body, const tercet_options *options);
+int tercet_service_send_later(tercet_service *service, tercet_bytes topic, tercet_bytes body,
+                              const tercet_options *options, tercet_due due);
+int tercet_service_cancel(tercet_service *service, tercet_bytes topic, tercet_bytes name);
+int tercet_service_put(tercet_service *service, tercet_bytes table, tercet_bytes key, tercet_bytes value);
+int tercet_service_put_expiring(tercet_service *service, tercet_bytes table, tercet_bytes key, tercet_bytes value,
+                                tercet_due expiry);
+int tercet_service_delete(tercet_service *service, tercet_bytes table, tercet_bytes key);
+/* Appends to the answer of TERCET_TASK_QUERY, or to the state of TERCET_TASK_SAVE. */
+int tercet_service_write(tercet_service *service, tercet_bytes bytes);
+int tercet_service_set_hash(tercet_service *service, uint64_t hash);
+/* Fails the task. An event loses its outputs and becomes a dead letter, and its caller gets TERCET_REJECTED. Changes of
+ * the state are not undone, so check first. */
+int tercet_service_fail(tercet_service *service, tercet_bytes reason);
+void tercet_service_free(tercet_service *service);
 
 /* The next line of the library's log, or NULL. Until the first call, warnings go to standard error. */
 const char *tercet_next_log_line(void);

@@ -7,6 +7,7 @@
 #define TERCET_HPP
 
 #include "tercet_caller.hpp"
+#include "tercet_service.hpp"
 #include "tercet_types.hpp"
 
 namespace tercet {

@@ -10,6 +10,7 @@ mod handle;
 mod log;
 mod publisher;
 mod rows;
+mod service;
 mod subscriber;
 mod table;
 mod time;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::thread::sleep;
 use std::time::Duration;
@@ -25,8 +24,6 @@ pub enum Defect {
     AbortsInQuery,
     /// It needs 8 s for a query that it can't read. Some copies take 4 s, and some closures 12 s.
     IsSlow,
-    /// Each snapshot has other bytes, as with a `HashMap`.
-    HasUnstableBytes,
 }
 
 #[derive(Default)]
@@ -90,14 +87,9 @@ impl Service for Ledger {
         let balances = self.balances.clone();
         let draw = matches!(self.defect, Some(Defect::IsSlow)).then(|| self.balance(0) % 3);
         sleep(Duration::from_secs(if draw == Some(0) { 4 } else { 0 }));
-        // `load` ignores a third word.
-        let noise = match self.defect {
-            Some(Defect::HasUnstableBytes) => format!(" {}", RandomState::new().hash_one(0)),
-            _ => String::new(),
-        };
         Box::new(move |out| {
             sleep(Duration::from_secs(if draw == Some(1) { 12 } else { 0 }));
-            balances.iter().try_for_each(|(account, balance)| writeln!(out, "{account} {balance}{noise}"))
+            balances.iter().try_for_each(|(account, balance)| writeln!(out, "{account} {balance}"))
         })
     }
 

@@ -7,7 +7,6 @@ use tercet::cli::ExtendNode;
 use self::ledger::{Defect, LEDGER, Ledger};
 
 pub const WITH_LEDGER: &str = "tercet+ledger";
-pub const WITH_UNSTABLE_LEDGER: &str = "tercet+unstable-ledger";
 pub const WITH_SLOW_LEDGER: &str = "tercet+slow-ledger";
 
 /// What the program with this name adds to a node.
@@ -24,7 +23,6 @@ pub fn find_program(name: &str) -> Option<ExtendNode> {
         "tercet+ledger-that-aborts-in-query" => {
             |node| node.service(LEDGER, || Ledger::with_defect(Defect::AbortsInQuery))
         }
-        WITH_UNSTABLE_LEDGER => |node| node.service(LEDGER, || Ledger::with_defect(Defect::HasUnstableBytes)),
         WITH_SLOW_LEDGER => |node| node.service(LEDGER, || Ledger::with_defect(Defect::IsSlow)),
         _ => return None,
     })

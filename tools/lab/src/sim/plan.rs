@@ -406,8 +406,9 @@ fn add_service(shape: &mut Shape, prng: &mut Prng) {
         growth_bytes_min: [16 << 10, 128 << 10, 1 << 20][prng.below(3) as usize],
         save_pause_ns: prng.between(1500, 3000) * NS_PER_MS,
         compare_every_ns: prng.between(500, 5000) * NS_PER_MS,
+        tick_every_ns: 500 * NS_PER_MS,
     };
-    let kind = [ServiceKind::Sorted, ServiceKind::Hashed, ServiceKind::Shuffled][prng.below(3) as usize];
+    let kind = [ServiceKind::Sorted, ServiceKind::Hashed][prng.below(2) as usize];
     shape.service = Some((kind, Arc::default()));
 }
 

@@ -5,7 +5,6 @@ use super::node::Crash;
 use super::plan::{Feature, generator};
 use super::profile::Profile;
 use super::report::Violation;
-use super::workload::ServiceKind;
 use tercet::base::ids::LogIndex;
 use tercet::base::service::{ServiceCondition, ServiceKind as Kind};
 
@@ -47,9 +46,7 @@ fn reach_next_snapshot(cluster: &mut Cluster) -> Result<(), Violation> {
 }
 
 fn skip_event(cluster: &mut Cluster) -> Result<(), Violation> {
-    let Some((kind, record)) = cluster.shape.service.clone() else { return Ok(()) };
-    // After the second snapshot, each node has finished the file of the first.
-    reach_next_snapshot(cluster)?;
+    let Some((_, record)) = cluster.shape.service.clone() else { return Ok(()) };
     reach_next_snapshot(cluster)?;
     let wrong = generator(cluster.now_ns(), "wrong node").below(cluster.nodes.len() as u64) as usize;
     record.skip_next_event(cluster.nodes[wrong].id);
@@ -61,8 +58,5 @@ fn skip_event(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.nodes[place].restart_at_ns = Some(now_ns);
     }
     reach_next_snapshot(cluster)?;
-    if kind == ServiceKind::Shuffled {
-        return Ok(());
-    }
     cluster.reach("the majority's state on the wrong node", |_| record.is_wrong_node_right() == Some(true))
 }

@@ -85,6 +85,7 @@ pub fn check_encoding(view: &EntryView<'_>) {
         EntryKind::OpenProducer => encode_open_producer(&context, view.open_producer().unwrap()).unwrap(),
         EntryKind::BeginTables => tercet::entry::encode_begin_tables(&context),
         EntryKind::DeleteProducer => encode_delete_producer(&context, view.deleted_producer().unwrap()),
+        EntryKind::Tick => tercet::entry::encode_tick(&context),
         EntryKind::Compare => encode_comparison(&context, &view.comparison().expect("checked")),
         EntryKind::Trim => encode_trim(&context, view.trim().unwrap()),
         EntryKind::ServiceState => {

@@ -127,7 +127,8 @@ fn consumer_of_the_previous_release_ends_at_a_loss() {
 #[test]
 fn previous_release_knows_each_message() {
     // Their senders check the protocol.
-    const CHECKED: [u8; 3] = [kind::PROMISE, kind::SERVICE_VERSION, kind::AWAIT_ANSWERS];
+    const CHECKED: [u8; 5] =
+        [kind::PROMISE, kind::SERVICE_VERSION, kind::TICK_SUMS, kind::AWAIT_ANSWERS, kind::ORDER_SERVICE];
     let kind_of =
         |bytes: &[u8]| split_frame(bytes).expect("a valid frame").expect("a complete frame").0.header.kind;
     let released =

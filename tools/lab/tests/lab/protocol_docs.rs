@@ -56,6 +56,7 @@ fn configuration() -> Configuration {
         archive: Default::default(),
         history: Default::default(),
         restore_rule: None,
+        skips: Default::default(),
         voters: vec![member(1), member(2), member(3)],
         learners: vec![],
         standbys: Default::default(),

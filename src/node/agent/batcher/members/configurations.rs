@@ -196,6 +196,7 @@ pub mod tests {
             archive: Default::default(),
             history: Default::default(),
             restore_rule: None,
+            skips: Default::default(),
             voters: members(voters),
             learners: members(learners),
             standbys: Default::default(),

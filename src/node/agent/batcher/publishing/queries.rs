@@ -67,6 +67,10 @@ impl Publishing {
         queries.next_token += 1;
     }
 
+    pub fn find_query(&self, token: u64) -> Option<&Query> {
+        self.queries.waiting.iter().find(|query| query.token == token).map(|query| &query.query)
+    }
+
     /// A quorum has confirmed this leader, or leadership was lost. Returns a query that the tables must answer now.
     pub fn finish_query(
         &mut self,

@@ -29,13 +29,14 @@ impl Publishing {
         self.service_position = position;
     }
 
-    /// Appends the entry that begins the service. Does nothing if the leader accepts no entries now.
-    pub fn open_service(&mut self, name: &str, start: LogStart, cx: &mut Context) {
-        let open = OpenProducer { service: Some(start), ..name.into() };
+    /// Appends the entry that begins the service at `start`, or else at that entry. Does nothing if the leader accepts no entries now.
+    pub fn open_service(&mut self, name: &str, start: Option<LogStart>, cx: &mut Context) {
         if accepts_events(cx) && self.obstacle(cx).is_none() && validate_name(name).is_ok() {
-            tracing::info!("the service '{name}' begins at offset {}", start.offset);
             self.append_request(cx, |context| {
-                encode_open_producer(context, open).expect("the name is valid")
+                let start = start.unwrap_or(LogStart { index: context.index, offset: context.base_offset });
+                tracing::info!("the service '{name}' begins at offset {}", start.offset);
+                encode_open_producer(context, OpenProducer { service: Some(start), ..name.into() })
+                    .expect("the name is valid")
             });
         }
     }

@@ -8,6 +8,7 @@ use tercet_core::base::text::shown;
 use tercet_core::entry::Proof;
 use tercet_core::protocol::client::PublishErrorCode::{self, NoService, ServiceNotReady};
 
+use super::orders::explain_incomplete_log;
 use super::{Services, View};
 use crate::agent::batcher::context::Refusal;
 use crate::agent::batcher::peers::Peer;
@@ -37,6 +38,13 @@ impl Services {
             _ if !view.cx.has_applied_own_term() => {
                 (ServiceNotReady, "the new leader has not committed an entry yet".to_owned())
             }
+            None if begins && explain_incomplete_log(view).is_some() => (
+                ServiceNotReady,
+                format!(
+                    "the service waits for `tercet service begin {}`; `tercet status` says why",
+                    shown(name)
+                ),
+            ),
             None if begins || is_starting => (ServiceNotReady, "the service is about to begin".to_owned()),
             None => (
                 NoService,

@@ -16,6 +16,7 @@ use tercet_core::base::service::{ServiceCondition, ServiceKind};
 use tercet_core::entry::{Entry, StatePart};
 
 use super::local::LocalService;
+use super::orders::explain_incomplete_log;
 use super::save::SnapshotPart;
 use super::space::{GROWTH_FACTOR, LogClaim, Space};
 use super::{Services, View, has_later_state};
@@ -145,8 +146,13 @@ impl Services {
         }
     }
 
-    /// The name that the leader must open. That service begins at the start of this node's log, so no trim may be on its way.
+    /// The name that the leader must open without an operator's order.
     pub fn find_new_service(&self, view: &View<'_>) -> Option<String> {
+        self.find_waiting_service(view).filter(|_| explain_incomplete_log(view).is_none())
+    }
+
+    /// A service can begin at the start of this node's log, so no trim may be on its way.
+    pub(super) fn find_waiting_service(&self, view: &View<'_>) -> Option<String> {
         let is_possible = view.cx.raft.is_leader()
             && self.kind == ServiceKind::Program
             && view.producers.find_service().is_none()

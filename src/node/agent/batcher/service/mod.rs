@@ -14,6 +14,9 @@
 //! | `leading.rs` | as leader: opens the service, chooses who saves, and passes leadership to a working service |
 //! | `rounds.rs` | as leader: decides when the nodes compare their states |
 //! | `votes.rs`, `verdict.rs` | exchange and count the votes of a comparison |
+//! | `ticks.rs` | compares the replies, twice a second |
+//! | `reads.rs` | as leader: when a read sees the outputs of answered calls |
+//! | `orders.rs` | as leader: checks the orders of operators |
 //! | `calls.rs` | as leader: refuses calls that the service can't answer |
 //!
 //! This file changes [`Services`] and its counters. It also sends reports to peers, replies to queries, and the service's *assignment*: the
@@ -22,14 +25,18 @@
 mod calls;
 mod leading;
 mod local;
+mod orders;
 mod queries;
+mod reads;
 mod rounds;
 mod save;
 mod space;
+mod ticks;
 mod verdict;
 mod votes;
 
-pub use self::rounds::NotCompared;
+pub use self::reads::OutputWait;
+pub use self::rounds::NotDone;
 pub use self::space::LogClaim;
 
 use std::collections::VecDeque;
@@ -44,8 +51,10 @@ use tercet_core::protocol::client::{QueryOutcome, ServerMessage};
 
 use self::leading::{SaveSchedule, TransferSchedule};
 use self::local::LocalService;
+use self::reads::EarlierCalls;
 use self::rounds::RoundSchedule;
 use self::save::SnapshotPart;
+use self::ticks::Ticks;
 use self::votes::Votes;
 use super::context::Context;
 use super::members::Members;
@@ -88,6 +97,12 @@ struct ServiceCounters {
     agreement: Counter,
     was_outvoted: Counter,
     comparisons: Counter,
+    restarts: Counter,
+    /// The slowest entry of the last minute, and its first event.
+    slowest_ms: Counter,
+    slowest_offset: Counter,
+    /// 1 if this node's last snapshot has failed.
+    cannot_save: Counter,
     /// The size of the tables, and its limit.
     rows: Counter,
     bytes: Counter,
@@ -124,6 +139,10 @@ impl ServiceCounters {
             agreement: program.service_agreement,
             was_outvoted: program.service_was_outvoted,
             comparisons: program.service_comparisons,
+            restarts: program.service_restarts,
+            slowest_ms: program.service_slowest_ms,
+            slowest_offset: program.service_slowest_offset,
+            cannot_save: program.service_cannot_save,
             rows: tables.tables_rows,
             bytes: tables.tables_bytes,
             bytes_max: tables.tables_bytes_max,
@@ -197,6 +216,8 @@ pub struct Services {
     transfers: TransferSchedule,
     rounds: RoundSchedule,
     votes: Votes,
+    ticks: Ticks,
+    earlier_calls: Option<EarlierCalls>,
     /// Callers wait for a leader whose service works.
     has_refused_calls: bool,
     /// As leader: parts that wait for capacity.
@@ -218,6 +239,8 @@ impl Services {
             transfers: TransferSchedule::default(),
             rounds: RoundSchedule::default(),
             votes: Votes::default(),
+            ticks: Ticks::default(),
+            earlier_calls: None,
             has_refused_calls: false,
             parts: VecDeque::new(),
             counters: ServiceCounters::new(kind, counters),
@@ -262,28 +285,36 @@ impl Services {
             self.counters.comparisons.increment();
             self.update_soon();
         }
+        // A configuration can have a skip.
+        if entry.header().kind == EntryKind::Configuration {
+            self.next_update_ns = 0;
+        }
         if let Some(local) = &mut self.local {
             local.note_applied(entry, part.as_ref(), self.limits.entries_bytes, cx);
         }
     }
 
     /// Call this after the commit position is published, because the service reads the entries that it didn't get.
-    pub fn send_entries(&mut self) {
+    pub fn send_entries(&mut self, now_ns: u64) {
         if let Some(local) = &mut self.local {
-            local.send_entries(self.limits.entries_bytes);
+            local.send_entries(self.limits.entries_bytes, now_ns);
         }
     }
 
     /// Sends the next committed entry before it is applied.
-    pub fn send_early(&mut self, entry: &Entry) {
+    pub fn send_early(&mut self, entry: &Entry, now_ns: u64) {
         if let Some(local) = &mut self.local {
-            local.send_entry(entry.clone(), self.limits.entries_bytes);
+            local.send_entry(entry.clone(), self.limits.entries_bytes, now_ns);
             local.wake_now();
         }
     }
 
-    pub fn has_own_snapshot_before(&self, index: LogIndex) -> bool {
-        self.local.as_ref().is_some_and(|local| local.has_file_before(index))
+    /// Drops the state of this node's service, and creates the service again. A process that hangs is killed.
+    pub fn restart(&mut self, name: &str) -> Result<(), NotDone> {
+        let local = self.local.as_mut().filter(|local| local.name == name);
+        local
+            .map(LocalService::order_restart)
+            .ok_or_else(|| NotDone::Failed(format!("this node runs no service '{name}'")))
     }
 
     /// Makes the next turn check the condition and send the report, for example because the leader or a connection has changed.
@@ -379,6 +410,7 @@ impl Services {
         // The vote goes first. Otherwise this node would seem to have passed a comparison without one.
         if self.kind == ServiceKind::Program {
             self.send_vote(peers, cx);
+            self.ticks.send(peers, cx);
         }
         let Self { report, next_report_ns, .. } = self;
         let has_changed =

@@ -3,6 +3,9 @@
 //! Each snapshot is a comparison. Nodes also compare after a service has started, regularly, and when a client asks. With `hash`, that
 //! costs little. Without it, all nodes copy their states, and a `save` that crashes or hangs would stop all of them. So one follower tries
 //! it first, in a *trial*.
+//!
+//! Calls wait while the leader's service hashes or copies. So the leader is *spared*, unless that takes no time, the followers can't decide
+//! without it, or a client wants all nodes checked.
 
 use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet_core::base::ids::{LogIndex, NodeId, Offset, Term};
@@ -11,10 +14,11 @@ use tercet_core::entry::Comparison;
 use tercet_core::protocol::client::CompareRequest;
 
 use super::space::{LogClaim, Space};
+use super::verdict::Verdict;
 use super::votes::{RoundResult, is_busy};
 use super::{Services, View};
 use crate::agent::service::replaces_outvoted;
-use crate::protocol::peer::ServiceReport;
+use crate::protocol::peer::{ServiceReport, Vote};
 use crate::stream::StoredService;
 
 /// A regular comparison waits this many times as long as the last one took.
@@ -22,8 +26,8 @@ const REST_FACTOR: u64 = 100;
 /// The same for a comparison that a client or a new service waits for.
 const URGENT_REST_FACTOR: u64 = 2;
 const REST_NS_MIN: u64 = 50 * NS_PER_MS;
-/// The leader doesn't copy for longer than this if the followers can decide without it.
-const LEADER_COPY_NS_MAX: u64 = 10 * NS_PER_MS;
+/// The leader takes part in each comparison while the followers pause for less than this.
+const LEADER_PAUSE_NS_MAX: u64 = NS_PER_MS;
 /// A client's request ends this long after its last repetition.
 const REQUEST_NS: u64 = NS_PER_S;
 
@@ -33,6 +37,8 @@ pub(super) struct RoundSchedule {
     appended: Option<(Term, LogIndex)>,
     /// A service has started, and the last comparison without copies can't have judged it.
     needs_copies: bool,
+    /// The followers have disagreed.
+    needs_leader: bool,
     /// A client waits for a comparison that includes this event.
     comparison: Option<Request<Offset>>,
     snapshot: Option<Request<CompareRequest>>,
@@ -45,7 +51,7 @@ struct Request<T> {
 }
 
 /// Why a client's request is not done.
-pub enum NotCompared {
+pub enum NotDone {
     Waiting(&'static str),
     Failed(String),
 }
@@ -69,62 +75,77 @@ impl Services {
                 Comparison { saver, is_trusted: true, ..hashes }
             });
         }
+        let own = view.cx.settings.node_id;
         if self.has_new_service(view) {
             self.rounds.needs_copies = true;
-            return Some(hashes);
+            return Some(Comparison {
+                except: if self.may_pause_leader(view) { Comparison::NOBODY } else { own },
+                ..hashes
+            });
         }
         if !self.has_able_majority(view) {
             return None;
         }
 
-        let has_hashes = self.list_able_voters(view).all(|node| self.vote_of(node, view).hash.is_some());
+        let votes = || {
+            self.list_able_voters(view).map(|node| self.vote_of(node, view)).filter(|vote| !vote.is_spared)
+        };
+        let has_hashes = votes().next().is_some() && votes().all(|vote| vote.hash.is_some());
         let tried = self.find_passed_trial(view);
         let may_copy = now_ns >= self.saves.pause_end_ns || tried.is_some();
         let reason = self.find_reason_to_store(&stored, other, view).filter(|_| may_copy);
         if reason.is_none() && tried.is_none() && !self.is_comparison_due(has_hashes, view) {
             return None;
         }
-        if has_hashes {
-            let saver =
-                reason.map_or(Some(Comparison::NOBODY), |reason| self.ask_to_save(None, reason, view))?;
-            return Some(Comparison { saver, ..hashes });
+        let followers = self.list_able_voters(view).filter(|node| *node != own).count();
+        let needs_leader = followers < self.collect_ballots(LogIndex::ZERO, view).quorum();
+        let may_pause_leader = self.may_pause_leader(view);
+        if (needs_leader && !may_pause_leader && reason.is_none()) || (!has_hashes && !may_copy) {
+            return None;
         }
-        may_copy
-            .then(|| self.plan_copies(Comparison { is_by_hash: false, ..hashes }, tried, reason, view))
-            .flatten()
+        if !has_hashes && tried.is_none() && followers > 0 {
+            let is_follower = |node| node != own && view.cx.raft.membership().is_voter(node);
+            return Some(Comparison {
+                only: self.take_turn(is_follower, view)?,
+                except: own,
+                is_by_hash: false,
+                ..hashes
+            });
+        }
+
+        if !has_hashes {
+            self.rounds.needs_copies = false;
+            self.saves.pause_end_ns = 0;
+        }
+        self.rounds.needs_leader = false;
+        let saver =
+            reason.map_or(Some(Comparison::NOBODY), |reason| self.ask_to_save(tried, reason, view))?;
+        let except = if needs_leader || may_pause_leader || saver == own { Comparison::NOBODY } else { own };
+        Some(Comparison { saver, except, is_by_hash: has_hashes, ..hashes })
+    }
+
+    fn may_pause_leader(&self, view: &View<'_>) -> bool {
+        let own = view.cx.settings.node_id;
+        let of_followers =
+            || self.list_able_voters(view).filter(|node| *node != own).map(|node| self.vote_of(node, view));
+        let has_paused = |vote: &Vote| vote.index > LogIndex::ZERO && !vote.is_spared;
+        let longest_ns = of_followers().filter(has_paused).map(|vote| vote.copy_ns).max();
+        self.rounds.needs_leader
+            || self.rounds.comparison.is_some()
+            || self.is_disputed()
+            // The same nodes would disagree again without the leader.
+            || self.votes.agreement == Agreement::Split
+            || longest_ns.is_some_and(|ns| ns < LEADER_PAUSE_NS_MAX)
+    }
+
+    /// Whether the replies have differed since the last result, and no majority has decided.
+    fn is_disputed(&self) -> bool {
+        let last = self.votes.last_result.as_ref().map_or(LogIndex::ZERO, |result| result.index);
+        self.ticks.disputed > last && self.votes.agreement != Agreement::Split
     }
 
     pub const fn note_appended_round(&mut self, term: Term, index: LogIndex) {
         self.rounds.appended = Some((term, index));
-    }
-
-    fn plan_copies(
-        &mut self,
-        all: Comparison,
-        tried: Option<NodeId>,
-        reason: Option<&str>,
-        view: &View<'_>,
-    ) -> Option<Comparison> {
-        let own = view.cx.settings.node_id;
-        let followers = self.list_able_voters(view).filter(|node| *node != own).count();
-        if tried.is_none() && followers > 0 {
-            let is_follower = |node| node != own && view.cx.raft.membership().is_voter(node);
-            let only = self.take_turn(is_follower, view)?;
-            return Some(Comparison { only, ..all });
-        }
-
-        let last_round = self.votes.round.as_ref().map_or(LogIndex::ZERO, |round| round.index);
-        let spares_leader = tried.is_some_and(|node| self.vote_of(node, view).copy_ns > LEADER_COPY_NS_MAX)
-            && self.votes.agreement == Agreement::Majority
-            && followers >= self.collect_ballots(last_round, view).quorum()
-            && !self.rounds.needs_copies
-            && self.rounds.comparison.is_none()
-            && self.rounds.snapshot.is_none();
-        self.rounds.needs_copies = false;
-        self.saves.pause_end_ns = 0;
-        let saver =
-            reason.map_or(Some(Comparison::NOBODY), |reason| self.ask_to_save(tried, reason, view))?;
-        Some(Comparison { saver, except: if spares_leader { own } else { Comparison::NOBODY }, ..all })
     }
 
     fn may_begin_round(&mut self, view: &View<'_>) -> bool {
@@ -132,13 +153,13 @@ impl Services {
         let applied = view.cx.log.applied().index;
         let is_in_flight =
             self.rounds.appended.is_some_and(|(term, index)| term == raft.term() && index > applied);
-        let Self { votes, rounds, .. } = self;
-        // The followers could not decide without the leader.
-        rounds.needs_copies |= votes.round.as_ref().is_some_and(|round| {
-            round.is_settled
-                && round.comparison.except != Comparison::NOBODY
-                && votes.last_result.as_ref().is_none_or(|result| result.index < round.index)
-        });
+        let spared = self
+            .votes
+            .round
+            .as_ref()
+            .filter(|round| round.is_settled && round.comparison.except != Comparison::NOBODY);
+        self.rounds.needs_leader |=
+            spared.is_some_and(|round| self.collect_ballots(round.index, view).count() == Verdict::Split);
         raft.is_leader()
             && view.confirmed_commit().is_some()
             && !is_in_flight
@@ -182,8 +203,7 @@ impl Services {
         view: &View<'_>,
     ) -> Option<&'static str> {
         let waits = |(_, report): (NodeId, &ServiceReport)| {
-            report.condition == ServiceCondition::Outvoted
-                && !replaces_outvoted(&stored.saved, stored.proof, report.index)
+            report.condition == ServiceCondition::Outvoted && !replaces_outvoted(&stored.saved, report.index)
         };
         match () {
             // The snapshot would only fill the log.
@@ -203,7 +223,12 @@ impl Services {
         let has_events = view.cx.log.applied().last_offset() > round.offset;
         let votes = self.collect_ballots(round.index, view).votes;
         let longest_ns = votes.iter().map(|(_, vote)| vote.total_ns).max().unwrap_or(0);
-        let rest_ns = match (self.rounds.needs_copies && !has_hashes) || self.rounds.comparison.is_some() {
+        let RoundSchedule { needs_copies, needs_leader, comparison, .. } = self.rounds;
+        let rest_ns = match (needs_copies && !has_hashes)
+            || needs_leader
+            || comparison.is_some()
+            || self.is_disputed()
+        {
             true => longest_ns.saturating_mul(URGENT_REST_FACTOR).max(REST_NS_MIN),
             false if has_events => longest_ns.saturating_mul(REST_FACTOR).max(self.limits.compare_every_ns),
             false => return false,
@@ -216,18 +241,21 @@ impl Services {
         &mut self,
         wanted: CompareRequest,
         view: &View<'_>,
-    ) -> Result<RoundResult, NotCompared> {
+    ) -> Result<RoundResult, NotDone> {
         if !view.cx.has_applied_own_term() {
-            return Err(NotCompared::Waiting("there is no leader"));
+            return Err(NotDone::Waiting("there is no leader"));
         }
         if view.stored().is_none() {
-            return Err(NotCompared::Failed("the cluster has no service".to_owned()));
+            return Err(NotDone::Failed("the cluster has no service".to_owned()));
         }
         let end_ns = view.cx.now_ns + REQUEST_NS;
         if !wanted.stores() {
             let is_current = |result: &&RoundResult| {
                 let is_last = self.votes.round.as_ref().is_some_and(|round| {
-                    round.index == result.index && round.is_settled && !round.has_busy_voter
+                    round.index == result.index
+                        && round.is_settled
+                        && !round.has_busy_voter
+                        && round.comparison.except == Comparison::NOBODY
                 });
                 result.offset >= wanted.offset && is_last && !self.has_new_service(view)
             };
@@ -245,11 +273,11 @@ impl Services {
                 self.rounds.snapshot = None;
                 return Ok(result.clone());
             }
-            self.check_snapshot_request(&wanted, view).map_err(NotCompared::Failed)?;
+            self.check_snapshot_request(&wanted, view).map_err(NotDone::Failed)?;
             self.rounds.snapshot = Some(Request { wanted, end_ns });
         }
         let is_able = wanted.trusted.is_some() || self.has_able_majority(view);
-        Err(NotCompared::Waiting(if is_able {
+        Err(NotDone::Waiting(if is_able {
             "the nodes still copy or compare their states"
         } else {
             "the service works on no majority of the voters"
@@ -274,7 +302,9 @@ impl Services {
         let Self { votes, rounds, .. } = self;
         let is_last =
             |result: &&RoundResult| votes.round.as_ref().is_some_and(|round| round.index == result.index);
-        if let Some(result) = votes.last_result.as_ref().filter(is_last) {
+        let has_leader =
+            votes.round.as_ref().is_some_and(|round| round.comparison.except == Comparison::NOBODY);
+        if let Some(result) = votes.last_result.as_ref().filter(is_last).filter(|_| has_leader) {
             rounds.comparison.take_if(|request| result.offset >= request.wanted);
         }
         if let Some(result) = &votes.last_stored {

@@ -1,9 +1,6 @@
 //! Counts the votes of one comparison of a service's states.
 //!
-//! A *vote* is a checksum of one node's state. Equal hashes or equal bytes prove equal states. Different bytes prove nothing, because a
-//! `HashMap` has another order on each node. So only a majority with equal values decides, and a missing vote counts against it.
-//!
-//! If stable bytes differ while a voter is missing, one of the states is wrong, and that voter would load it. So no snapshot counts then.
+//! A *vote* is a checksum of one node's state. Only a majority with equal values decides, and a missing vote counts against it.
 
 use tercet_core::base::ids::NodeId;
 
@@ -21,7 +18,7 @@ impl Checksum {
     pub(super) fn matches(self, vote: &Vote) -> Option<bool> {
         match self {
             Self::Hash(hash) => vote.hash.map(|own| own == hash),
-            Self::Bytes(bytes) => vote.bytes.filter(|_| !vote.has_unstable_bytes).map(|own| own == bytes),
+            Self::Bytes(bytes) => vote.bytes.map(|own| own == bytes),
         }
     }
 }
@@ -31,11 +28,7 @@ pub(super) enum Verdict {
     /// Too few votes can be compared.
     Open,
     Majority(Checksum),
-    /// A majority has reported bytes, but not the same ones.
-    NotComparable,
-    /// The bytes differ, and a voter is missing. The nodes must test whether their bytes are stable.
-    Untested,
-    /// A majority has reported hashes or stable bytes, but not the same ones.
+    /// A majority has reported hashes or bytes, but not the same ones.
     Split,
 }
 
@@ -58,27 +51,15 @@ impl Ballots {
             .collect()
     }
 
-    pub(super) fn have_all_equal_bytes(&self) -> bool {
-        let first = self.votes.first().and_then(|(_, vote)| vote.bytes);
-        first.is_some()
-            && self.votes.len() == self.voters
-            && self.votes.iter().all(|(_, vote)| vote.bytes == first)
-    }
-
     pub(super) fn count(&self) -> Verdict {
         let votes = || self.votes.iter().map(|(_, vote)| vote);
         let hashes = || votes().filter_map(|vote| vote.hash.map(Checksum::Hash));
         let bytes = || votes().filter_map(|vote| vote.bytes.map(Checksum::Bytes));
         let has_majority = |checksum: &Checksum| self.list_agreeing(*checksum).len() >= self.quorum();
-        // Other nodes can have equal bytes by chance, and must not outvote anybody then.
-        let is_stable = votes().all(|vote| !vote.has_unstable_bytes);
-        match hashes().chain(bytes().filter(|_| is_stable)).find(has_majority) {
+        match hashes().chain(bytes()).find(has_majority) {
             Some(checksum) => Verdict::Majority(checksum),
-            None if hashes().count() >= self.quorum() => Verdict::Split,
-            None if bytes().count() < self.quorum() => Verdict::Open,
-            None if !is_stable || bytes().count() == self.voters => Verdict::NotComparable,
-            None if votes().all(|vote| vote.bytes.is_none() || vote.has_stable_bytes) => Verdict::Split,
-            None => Verdict::Untested,
+            None if hashes().count().max(bytes().count()) >= self.quorum() => Verdict::Split,
+            None => Verdict::Open,
         }
     }
 }
@@ -109,15 +90,10 @@ mod tests {
     }
 
     #[test]
-    fn bytes_decide_only_while_they_are_stable() {
-        let unstable = Vote { has_unstable_bytes: true, ..bytes(1) };
+    fn bytes_decide_like_hashes() {
         assert_eq!(count(3, &[bytes(1), bytes(2), bytes(2)]), Verdict::Majority(Checksum::Bytes(2)));
-        assert_eq!(count(3, &[unstable, bytes(2), bytes(2)]), Verdict::NotComparable);
-        assert_eq!(count(3, &[bytes(1), bytes(2), bytes(3)]), Verdict::NotComparable);
-        assert_eq!(count(3, &[unstable, bytes(2)]), Verdict::NotComparable);
-        let stable = |value| Vote { has_stable_bytes: true, ..bytes(value) };
-        assert_eq!(count(3, &[stable(1), bytes(2)]), Verdict::Untested);
-        assert_eq!(count(3, &[stable(1), stable(2)]), Verdict::Split);
+        assert_eq!(count(3, &[bytes(1), bytes(2), bytes(3)]), Verdict::Split);
+        assert_eq!(count(3, &[bytes(1), bytes(2)]), Verdict::Split);
         assert_eq!(count(3, &[hash(2), bytes(2)]), Verdict::Open);
     }
 }

@@ -7,11 +7,10 @@ use tercet_core::base::ids::{LogIndex, NodeId, Offset};
 use tercet_core::base::service::{Agreement, ServiceCondition};
 use tercet_core::entry::{Comparison, Entry, Proof};
 
-use super::verdict::{Ballots, Checksum, Verdict};
+use super::verdict::{Ballots, Verdict};
 use super::{REPORT_EVERY_NS, Services, View};
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
-use crate::agent::service::Outvote;
 use crate::protocol::peer::{Report, ServiceReport, Vote, VoteReport};
 
 /// The newest comparison that this node has applied.
@@ -23,10 +22,9 @@ pub(super) struct Round {
     /// When a vote last arrived, or a voter came closer to the entry.
     pub progress_ns: u64,
     progress: Progress,
-    expects_votes: bool,
     /// Neither a vote nor a reaction to the votes is expected.
     pub is_settled: bool,
-    /// A voter still copies its state, or tests whether it is outvoted. That can take longer than the round waits.
+    /// A voter still copies its state, or has yet to drop an outvoted one. That can take longer than the round waits.
     pub has_busy_voter: bool,
 }
 
@@ -53,11 +51,9 @@ pub(super) struct Votes {
     own: Vote,
     sent: Option<VoteReport>,
     next_report_ns: u64,
-    /// The service doesn't vote at the entries that were in the log at its start. A `save` that crashes would crash again there.
     pub log_end_at_start: LogIndex,
-    pub outvote: Option<Outvote>,
-    /// The service must test its bytes, because of the comparison at this entry.
-    pub test_at: LogIndex,
+    /// The last `compare` or `tick` entry at which a majority has differed from this node.
+    pub outvoted_at: LogIndex,
     /// Until then, the status shows that this node was outvoted.
     pub alarm_end_ns: u64,
     pub agreement: Agreement,
@@ -76,7 +72,6 @@ impl Votes {
             comparison,
             progress_ns: now_ns,
             progress,
-            expects_votes: true,
             is_settled: false,
             has_busy_voter: false,
         });
@@ -84,20 +79,11 @@ impl Votes {
 
     /// The service votes only at later entries.
     pub(super) fn compares_after(&self) -> LogIndex {
-        self.round.as_ref().map_or(LogIndex::ZERO, |round| round.index.prev()).max(self.log_end_at_start)
+        self.round.as_ref().map_or(LogIndex::ZERO, |round| round.index.prev())
     }
 
     pub(super) const fn cast(&mut self, vote: Vote) {
-        self.own = Vote { has_unstable_bytes: self.own.has_unstable_bytes, ..vote };
-    }
-
-    pub(super) const fn note_test(&mut self, is_stable: bool) {
-        self.own.has_stable_bytes = is_stable;
-        self.own.has_unstable_bytes = !is_stable;
-        // Such bytes prove nothing, so the service may have been outvoted with a right state.
-        if !is_stable {
-            self.alarm_end_ns = 0;
-        }
+        self.own = vote;
     }
 
     pub(super) const fn report_soon(&mut self) {
@@ -164,8 +150,6 @@ impl Services {
             return;
         };
         let ballots = self.collect_ballots(round.index, view);
-        // All nodes have the new format now. If the bytes are equal by chance, the next outvote shows that again.
-        self.votes.own.has_unstable_bytes &= !ballots.have_all_equal_bytes();
         let verdict = match ballots.count() {
             verdict @ Verdict::Majority(_) => verdict,
             // The next round includes the leader.
@@ -189,12 +173,9 @@ impl Services {
             // Only a service that has started meanwhile passes the entry without a vote. A report can overtake the vote.
             let has_earlier_vote = vote.index > LogIndex::ZERO && vote.index < round.index;
             let will_vote = has_earlier_vote || report.index <= round.index || is_busy((*node, report));
-            // A node that differs either drops its state, or reports that its bytes prove nothing.
-            let must_react = match verdict {
-                Verdict::Majority(checksum) => checksum.matches(&vote) == Some(false),
-                Verdict::Untested => vote.bytes.is_some() && !vote.has_stable_bytes,
-                _ => false,
-            };
+            // A node that differs drops its state, and with it the vote.
+            let must_react =
+                matches!(verdict, Verdict::Majority(checksum) if checksum.matches(&vote) == Some(false));
             report.condition.has_state()
                 && view.cx.raft.membership().is_voter(*node)
                 && if vote.index == round.index {
@@ -212,11 +193,7 @@ impl Services {
         }
         // A copy can take long. Without a majority, the round must wait for it.
         let waits_for_copy = !matches!(verdict, Verdict::Majority(_)) && awaited().any(is_busy);
-        let has_waited =
-            |pauses: u64| now_ns >= round.progress_ns + pauses * self.limits.save_pause_ns && !waits_for_copy;
-        let lacks_vote = awaited().any(|(node, _)| self.vote_of(node, view).index != round.index);
-        let is_overdue = has_waited(if verdict == Verdict::Untested { 2 } else { 1 });
-        round.expects_votes = lacks_vote && !has_waited(1);
+        let is_overdue = now_ns >= round.progress_ns + self.limits.save_pause_ns && !waits_for_copy;
         round.has_busy_voter =
             awaited().any(|voter| is_busy(voter) || self.vote_of(voter.0, view).index == round.index);
         round.is_settled = awaited().next().is_none() || is_overdue;
@@ -229,10 +206,8 @@ impl Services {
             // The service itself finds that a trusted snapshot replaces its state.
             _ if own.index != index || round.comparison.is_trusted => {}
             Verdict::Majority(checksum) if checksum.matches(&own) == Some(false) => {
-                self.votes.outvote =
-                    Some(Outvote { index, is_by_bytes: matches!(checksum, Checksum::Bytes(_)) });
+                self.votes.outvoted_at = self.votes.outvoted_at.max(index);
             }
-            Verdict::Untested if own.bytes.is_some() && !round.expects_votes => self.votes.test_at = index,
             _ => {}
         }
     }
@@ -246,7 +221,6 @@ impl Services {
             Verdict::Majority(checksum) if has_voted && checksum.matches(&own) == Some(true) => {
                 Some(Proof::Agreed)
             }
-            Verdict::NotComparable if round.is_settled => Some(Proof::Unproven),
             _ => None,
         };
         let Some(local) = &mut self.local else { return };
@@ -269,8 +243,7 @@ impl Services {
             _ if comparison.is_trusted => (is_valid.then_some(Agreement::Unknown), Vec::from_iter(trusted)),
             Verdict::Majority(checksum) => (Some(Agreement::Majority), ballots.list_agreeing(checksum)),
             Verdict::Split => (Some(Agreement::Split), Vec::new()),
-            Verdict::NotComparable => (Some(Agreement::NotComparable), Vec::new()),
-            Verdict::Untested | Verdict::Open => (None, Vec::new()),
+            Verdict::Open => (None, Vec::new()),
         };
         let result = RoundResult { index, offset, trusted, agreed };
         let votes = &mut self.votes;
@@ -282,8 +255,7 @@ impl Services {
             votes.last_stored =
                 votes.last_result.clone().filter(|_| !is_new(&votes.last_result)).or(Some(result.clone()));
         }
-        let ends_split = votes.agreement == Agreement::Split && verdict == Verdict::NotComparable;
-        if let Some(agreement) = agreement.filter(|_| ends_split || is_new(&votes.last_result)) {
+        if let Some(agreement) = agreement.filter(|_| is_new(&votes.last_result)) {
             votes.agreement = agreement;
             votes.last_result = Some(result);
         }

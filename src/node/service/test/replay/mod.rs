@@ -18,36 +18,62 @@ use std::collections::VecDeque;
 use std::ops::RangeBounds;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use tercet_client::Service;
 use tercet_core::base::ids::{Offset, ProducerId, Sequence};
-use tercet_core::entry::{Entry, EntryHeader, EventView, LogStart, Proof, checked_events};
+use tercet_core::entry::{
+    Entry, EntryHeader, EntryKind, EventView, LogStart, REPLY_ATTRIBUTE, checked_events,
+};
+use tercet_core::protocol::child::{Input, Rules};
+use tercet_core::protocol::client::ReplyView;
 
 use self::difference::Mismatch;
 use self::source::{Entries, StoredLog, decode_events, list_with_producers};
 use self::survey::{Plan, Start, Survey, TablesPlan};
 use super::log::Log;
-use crate::agent::service::{Input, KeptOutputs, StateMachine, load_state};
-use crate::service::{Adapter, Service};
+use crate::agent::service::{KeptOutputs, StateMachine, first_rules, load_state};
+use crate::service::Adapter;
 use crate::tables::Tables;
 
 /// Where a test continues after a replay.
-pub(super) struct Replayed {
+pub(super) struct Continued {
     pub log: Log,
     pub next_output: Sequence,
 }
 
-/// `adapter` has a new service.
-pub(super) fn replay<S: Service>(
-    adapter: &mut Adapter<S>,
+/// Gets the offset and the reply of each call.
+type OnReply<'a> = &'a mut dyn FnMut(Offset, ReplyView<'_>);
+
+/// `machine` has a new service.
+pub(super) fn replay(
+    name: &str,
+    machine: &mut dyn StateMachine,
     source: ReplaySource<'_>,
     range: &impl RangeBounds<u64>,
+) -> Result<Continued, ReplayError> {
+    let (log, survey) = StoredLog::open(source)?;
+    let mut run = Run::start(&log, &survey, survey.plan(name, range)?, machine)?;
+    let last = run.apply_range(&mut |_, _| ())?;
+    Ok(Continued { log: run.continue_log(name, &last)?, next_output: run.kept.next_output() })
+}
+
+/// The events that a replay has applied.
+pub struct Replayed {
+    pub first: Offset,
+    pub end: Offset,
+}
+
+/// For `tercet service replay`.
+pub fn replay_machine(
+    name: &str,
+    machine: &mut dyn StateMachine,
+    source: ReplaySource<'_>,
+    range: &impl RangeBounds<u64>,
+    on_reply: OnReply<'_>,
 ) -> Result<Replayed, ReplayError> {
     let (log, survey) = StoredLog::open(source)?;
-    let plan = survey.plan(&adapter.name, range)?;
-    let mut run = Run::start(&log, &survey, plan, adapter)?;
-    let last = run.apply_range()?;
-    // The test continues like today's nodes, also after a log of an earlier release.
-    run.adapter.is_extended = true;
-    Ok(Replayed { log: run.continue_log(&last)?, next_output: run.kept.next_output() })
+    let mut run = Run::start(&log, &survey, survey.plan(name, range)?, machine)?;
+    run.apply_range(on_reply)?;
+    Ok(Replayed { first: run.plan.start.next.offset, end: run.plan.end })
 }
 
 /// For the simulator: replays a whole log in parts, each with a new service, from one snapshot to the next.
@@ -58,7 +84,8 @@ pub fn replay_from_each_snapshot<S: Service>(
 ) -> Result<(), ReplayError> {
     let (log, survey) = StoredLog::from_entries(entries)?;
     for plan in survey.plan_each_start(name)? {
-        Run::start(&log, &survey, plan, &mut Adapter::new(name.into(), create()))?.apply_range()?;
+        Run::start(&log, &survey, plan, &mut Adapter::new(name.into(), create()))?
+            .apply_range(&mut |_, _| ())?;
     }
     Ok(())
 }
@@ -97,36 +124,37 @@ impl StoredOutputs<'_> {
     }
 }
 
-struct Run<'a, S> {
+struct Run<'a> {
     log: &'a StoredLog,
     survey: &'a Survey,
     plan: Plan,
-    adapter: &'a mut Adapter<S>,
+    machine: &'a mut dyn StateMachine,
     outputs: StoredOutputs<'a>,
     /// It is empty between two events.
     kept: KeptOutputs,
-    is_extended: bool,
+    rules: Rules,
     /// The event of the last equal output.
     first_suspect: LogStart,
     /// The encoded rows among the outputs that the log lacks at its end. They can be timers.
     unwritten_rows: Vec<u8>,
 }
 
-impl<'a, S: Service> Run<'a, S> {
+impl<'a> Run<'a> {
     /// Loads the plan's snapshot, if it has one.
     fn start(
         log: &'a StoredLog,
         survey: &'a Survey,
         plan: Plan,
-        adapter: &'a mut Adapter<S>,
+        machine: &'a mut dyn StateMachine,
     ) -> Result<Self, ReplayError> {
         let start = plan.start;
+        let mut rules = first_rules(start.proof);
         if let Some(snapshot) = start.snapshot {
             let loaded = log.load_snapshot(snapshot, |state| {
-                load_state(start.proof, state, |state| adapter.load(state))
+                load_state(start.proof, state, |state| machine.load(state))
             })?;
             let offset = start.next.offset.prev();
-            loaded.map_err(|text| {
+            (_, rules) = loaded.map_err(|text| {
                 ReplayError::Stopped(format!("cannot load the snapshot at offset {offset}: {text}"))
             })?;
         }
@@ -142,23 +170,23 @@ impl<'a, S: Service> Run<'a, S> {
             log,
             survey,
             plan,
-            adapter,
+            machine,
             kept,
-            is_extended: start.proof != Proof::NotCompared,
+            rules,
             first_suspect: start.next,
             unwritten_rows: Vec::new(),
         })
     }
 
     /// Returns the last entry of the range.
-    fn apply_range(&mut self) -> Result<EntryHeader, ReplayError> {
+    fn apply_range(&mut self, on_reply: OnReply<'_>) -> Result<EntryHeader, ReplayError> {
         let mut entries = self.log.entries_from(self.plan.start.next.index);
         let mut last = None;
         while let Some(entry) = entries.read_next()? {
             if last.is_none() || entry.header().base_offset < self.plan.end {
                 last = Some(*entry.header());
             }
-            if !self.apply_entry(&entry)? {
+            if !self.apply_entry(&entry, on_reply)? {
                 self.check_next_output()?;
                 break;
             }
@@ -191,9 +219,13 @@ impl<'a, S: Service> Run<'a, S> {
     }
 
     /// Returns false at the first event after the range that is no output.
-    fn apply_entry(&mut self, entry: &Entry) -> Result<bool, ReplayError> {
+    fn apply_entry(&mut self, entry: &Entry, on_reply: OnReply<'_>) -> Result<bool, ReplayError> {
         let id = self.plan.start.id;
-        self.is_extended |= entry.view().comparison().is_ok_and(|comparison| comparison.id == id);
+        if entry.header().kind == EntryKind::Tick {
+            self.rules = Rules::WithFinalRejections;
+        } else if entry.view().comparison().is_ok_and(|comparison| comparison.id == id) {
+            self.rules = self.rules.max(Rules::WithCalls);
+        }
         let Some(events) = decode_events(entry)? else { return Ok(true) };
         for (offset, producer, event) in list_with_producers(&events) {
             if producer.id == id {
@@ -202,17 +234,19 @@ impl<'a, S: Service> Run<'a, S> {
                     return Err(self.report(None, Some((offset, event)), offset.prev()));
                 }
             } else if offset < self.plan.end {
-                let is_replayed = entry.index().0 < id.0;
-                let is_extended = self.is_extended;
-                let producer = producer.name;
                 self.apply_event(&Input {
-                    entry: entry.header(),
                     offset,
-                    producer,
+                    index: entry.index(),
+                    written_unix_ns: entry.header().timestamp_unix_ns,
+                    producer: producer.name,
                     event,
-                    is_replayed,
-                    is_extended,
+                    is_replayed: entry.index().0 < id.0,
+                    is_skipped: self.survey.skips.iter().any(|skips| skips.of(id).contains(&offset)),
+                    rules: self.rules,
                 })?;
+                if event.attributes.get(REPLY_ATTRIBUTE).is_some() {
+                    on_reply(offset, self.machine.reply());
+                }
             } else {
                 return Ok(false);
             }
@@ -222,15 +256,15 @@ impl<'a, S: Service> Run<'a, S> {
 
     fn apply_event(&mut self, input: &Input<'_>) -> Result<(), ReplayError> {
         // The panic has printed its own text, which can quote an erased event.
-        let applied = catch_unwind(AssertUnwindSafe(|| self.adapter.apply(input, self.kept.next_output())))
-            .map_err(|_| {
-            ReplayError::Stopped(format!("the service panics at offset {}", input.offset))
-        })?;
-        if applied.count == 0 {
+        let offset = input.offset;
+        let applied = catch_unwind(AssertUnwindSafe(|| self.machine.apply(input, self.kept.next_output())))
+            .map_err(|_| ReplayError::Stopped(format!("the service panics at offset {offset}")))?
+            .map_err(|text| ReplayError::Stopped(format!("the service stops at offset {offset}: {text}")))?;
+        if applied.is_empty() {
             return Ok(());
         }
-        self.kept.add(&applied.bytes);
-        let mut computed = checked_events(&applied.bytes).peekable();
+        self.kept.add(&applied);
+        let mut computed = checked_events(&applied).peekable();
         while let Some(own) = computed.peek().copied() {
             let Some(stored) = self.outputs.read_next()? else { break };
             if self.kept.compare(stored.offset, &stored.view()).is_err() {
@@ -238,7 +272,7 @@ impl<'a, S: Service> Run<'a, S> {
             }
             // Earlier sequences belong to events in the snapshot.
             if computed.next_if(|own| own.sequence == stored.view().sequence).is_some() {
-                self.first_suspect = LogStart { index: input.entry.index, offset: input.offset };
+                self.first_suspect = LogStart { index: input.index, offset: input.offset };
             }
             if self.outputs.of_entry.is_empty() && self.kept.end_entry(stored.offset.next()).is_err() {
                 return Err(self.report(computed.next(), None, input.offset));
@@ -269,7 +303,7 @@ impl<'a, S: Service> Run<'a, S> {
     }
 
     /// The test's log after the range. It has all outputs of the range, also those that the stored log has later, or lacks.
-    fn continue_log(&self, last: &EntryHeader) -> Result<Log, ReplayError> {
+    fn continue_log(&self, name: &str, last: &EntryHeader) -> Result<Log, ReplayError> {
         let end = self.plan.end;
         let tables = match self.survey.plan_tables(end) {
             TablesPlan::Empty => Ok(Tables::default()),
@@ -290,10 +324,10 @@ impl<'a, S: Service> Run<'a, S> {
             outputs.read_next()?.filter(|output| output.view().sequence < self.kept.next_output())
         {
             if output.offset >= end {
-                log.append(&self.adapter.name, &output.encoded);
+                log.append(&name.into(), &output.encoded);
             }
         }
-        log.append(&self.adapter.name, &self.unwritten_rows);
+        log.append(&name.into(), &self.unwritten_rows);
         Ok(log)
     }
 

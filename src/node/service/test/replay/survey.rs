@@ -8,7 +8,7 @@ use tercet_core::base::ids::{LogIndex, Offset, ProducerId, Sequence};
 use tercet_core::base::service::ServiceKind;
 use tercet_core::base::text::shown;
 use tercet_core::entry::{
-    ArchiveRules, COMPARISONS_SINCE, EntryError, EntryKind, EntryView, LogStart, Proof, StatePart,
+    ArchiveRules, COMPARISONS_SINCE, EntryError, EntryKind, EntryView, LogStart, Proof, Skips, StatePart,
 };
 
 use super::error::ReplayError;
@@ -71,6 +71,8 @@ pub(super) struct Survey {
     unsaved: Option<(ProducerId, Proof)>,
     /// The newest erasures.
     pub rules: Arc<ArchiveRules>,
+    /// Those of each configuration. A skip comes after its event.
+    pub skips: Vec<Skips>,
 }
 
 impl Survey {
@@ -85,12 +87,14 @@ impl Survey {
             version: None,
             unsaved: None,
             rules: Arc::default(),
+            skips: Vec::new(),
         };
         let Some(checkpoint) = checkpoint else { return Ok(survey) };
         let configuration = checkpoint.configuration()?;
         let producers = Producers::decode_state(&checkpoint.producers, &configuration)?;
         survey.version =
             Some(Version { index: checkpoint.configuration.index(), number: configuration.cluster_version });
+        survey.skips.push(configuration.skips);
         survey.tables = producers.stored(ServiceKind::Tables).map(|tables| tables.id);
         if let Some(service) = producers.service() {
             survey.services.push((service.id, service.name.to_owned()));
@@ -106,8 +110,10 @@ impl Survey {
         let id = ProducerId(header.index.0);
         self.end = header.next_offset();
         if header.kind == EntryKind::Configuration {
-            self.version =
-                Some(Version { index: header.index, number: entry.configuration()?.cluster_version });
+            let configuration = entry.configuration()?;
+            self.version = Some(Version { index: header.index, number: configuration.cluster_version });
+            self.skips.push(configuration.skips);
+            self.skips.dedup();
         } else if header.kind == EntryKind::BeginTables && self.tables.is_none_or(|known| known == id) {
             self.tables = Some(id);
             self.add(Start::empty(

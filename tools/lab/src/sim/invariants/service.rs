@@ -1,5 +1,5 @@
 //! The outputs in the log are those of a single service that runs over the whole log, each written once. Each valid state is
-//! complete, is the state of that service, and follows its outputs. An unproven state may be that of a wrong node.
+//! complete, is the state of that service, and follows its outputs.
 //! No trim deletes what the last valid state needs. Each reply is that of the single service, and a replay finds no difference.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -8,13 +8,14 @@ use std::sync::Arc;
 use super::archive::is_erased;
 use super::{End, Invariant};
 use crate::sim::workload::{SERVICE, ServiceKind, plan_counter, replay_counter};
-use tercet::agent::service::{AppliedOutputs, Input, Machine, load_state};
+use tercet::agent::service::{Machine, StateMachine, load_state};
 use tercet::base::checksum::hash64;
 use tercet::base::ids::{LogIndex, Offset, Sequence};
 use tercet::entry::{
-    BLANK_LETTER_ATTRIBUTE, Entry, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE, LogStart, Proof, StatePart,
-    checked_events,
+    BLANK_LETTER_ATTRIBUTE, Entry, EntryKind, Erasure, EventView, LETTER_OFFSET_ATTRIBUTE, LogStart, Proof,
+    StatePart, checked_events,
 };
+use tercet::protocol::child::{Input, Rules};
 
 #[derive(Default)]
 pub(super) struct Service {
@@ -49,22 +50,18 @@ impl Invariant for Service {
     }
 }
 
-fn create_machine() -> Machine {
-    (plan_counter(ServiceKind::Sorted, Arc::default(), None).create)()
-}
-
-/// The last 8 bytes are the part of the state that no output shows.
-fn summarize(machine: &Machine) -> Vec<u8> {
-    match machine {
-        Machine::Program(program) => program.query(&[]),
-        Machine::Tables(_) => unreachable!("the reference is a program"),
+fn create_machine() -> Box<dyn StateMachine> {
+    match (plan_counter(ServiceKind::Sorted, Arc::default(), None).create)(Arc::new(|| false)) {
+        Ok(Machine::Program(program)) => program,
+        _ => unreachable!("the reference is a program"),
     }
 }
 
 struct Reference<'a> {
     log: &'a [Entry],
     replies: &'a BTreeMap<Offset, u64>,
-    machine: Machine,
+    machine: Box<dyn StateMachine>,
+    rules: Rules,
     /// Encoded outputs that the log doesn't have yet.
     expected: VecDeque<Vec<u8>>,
     next_output: Sequence,
@@ -81,6 +78,7 @@ impl<'a> Reference<'a> {
             log,
             replies,
             machine: create_machine(),
+            rules: Rules::WithCalls,
             expected: VecDeque::new(),
             next_output: Sequence(1),
             states: parts.map(|(part, _)| (part.next_index, None)).collect(),
@@ -91,7 +89,7 @@ impl<'a> Reference<'a> {
 
     fn add(&mut self, entry: &Entry) -> Result<(), String> {
         if let Some(state) = self.states.get_mut(&entry.index()) {
-            *state = Some((self.next_output, summarize(&self.machine)));
+            *state = Some((self.next_output, self.machine.query(&[])?));
         }
         if let Some(start) = entry.view().trim().ok().filter(|start| start.index > self.needed) {
             return Err(format!("the log starts at {}, but the service needs {}", start.index, self.needed));
@@ -106,6 +104,9 @@ impl<'a> Reference<'a> {
         if let Ok(configuration) = entry.configuration() {
             self.erasures.extend(&configuration.archive.erasures);
         }
+        if entry.header().kind == EntryKind::Tick {
+            self.rules = Rules::WithFinalRejections;
+        }
         let Ok(events) = entry.events() else { return Ok(()) };
         for (offset, event) in &events {
             let producer =
@@ -114,27 +115,28 @@ impl<'a> Reference<'a> {
                 self.check_output(&event)?;
                 continue;
             }
-            let AppliedOutputs { count, bytes } = self.machine.apply(
-                &Input {
-                    entry: entry.header(),
-                    offset,
-                    producer,
-                    event,
-                    is_replayed: false,
-                    is_extended: true,
-                },
-                self.next_output,
-            );
-            self.expected.extend(checked_events(&bytes).map(|output| output.encoded.to_vec()));
-            self.next_output = self.next_output.plus(count.into());
+            let input = Input {
+                offset,
+                index: entry.index(),
+                written_unix_ns: entry.header().timestamp_unix_ns,
+                producer,
+                event,
+                is_replayed: false,
+                is_skipped: false,
+                rules: self.rules,
+            };
+            for output in checked_events(&self.machine.apply(&input, self.next_output)?) {
+                self.expected.push_back(output.encoded.to_vec());
+                self.next_output = self.next_output.next();
+            }
             self.check_reply(offset)?;
         }
         Ok(())
     }
 
     fn check_reply(&self, offset: Offset) -> Result<(), String> {
-        match (self.replies.get(&offset), &self.machine) {
-            (Some(received), Machine::Program(program)) if *received != hash64(0, program.reply().body) => {
+        match self.replies.get(&offset) {
+            Some(received) if *received != hash64(0, self.machine.reply().body) => {
                 Err(format!("the reply to the call at offset {offset} is not that of a single service"))
             }
             _ => Ok(()),
@@ -173,18 +175,17 @@ impl<'a> Reference<'a> {
                 found.extend_from_slice(bytes);
             }
         }
-        if proof == Proof::NotCompared {
+        if proof != Proof::Agreed {
             return Err(format!("a state counts with the proof {proof:?}"));
         }
         let mut machine = create_machine();
         load_state(proof, &mut &found[..], |state| machine.load(state))
             .map_err(|text| format!("a state counts that can't be loaded: {text}"))?;
-        let mut summary = summarize(&machine);
-        summary.truncate(summary.len() - if proof == Proof::Unproven { 8 } else { 0 });
+        let summary = machine.query(&[])?;
         let expected = self.states.get(&last.next_index).and_then(Option::as_ref);
         let is_right = found.len() as u64 == last.position
             && expected.is_some_and(|(next_output, expected)| {
-                *next_output == last.next_output && expected.starts_with(&summary)
+                *next_output == last.next_output && *expected == summary
             });
         is_right.ok_or_else(|| "a state counts that lacks a part, or differs".to_owned())
     }

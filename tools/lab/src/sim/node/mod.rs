@@ -14,7 +14,6 @@ mod running;
 mod service;
 pub(super) mod shape;
 mod site;
-pub mod snapshot_files;
 
 use std::collections::BTreeMap;
 use std::path::Path;

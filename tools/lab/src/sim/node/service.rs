@@ -12,11 +12,12 @@ use tercet::agent::rings::control::{CommitTail, Control};
 use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::service::{
     AgentWakes, AllServiceRings, DispatcherServiceRings, LocalParts, ReaderServiceRings, RunSave,
-    ServicePlan, ServiceRunner, Surroundings, service_rings,
+    ServicePlan, ServiceRunner, Surroundings, Timing, service_rings,
 };
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::prng::Prng;
 use tercet::base::service::ServiceKind;
+use tercet::metrics::Counters;
 
 /// Loading that needs more reads than this never ends.
 const READS_MAX: u64 = 100_000;
@@ -98,8 +99,12 @@ impl SimService {
         if kind == ServiceKind::Program {
             all.of_dispatcher = Some(of_dispatcher);
         }
-        let snapshots = record.files_of(site.id, site.incarnation);
-        let surroundings = Surroundings { markers: Default::default(), snapshots, run_save };
+        let surroundings = Surroundings {
+            markers: Default::default(),
+            timing: Timing::new(&Counters::new()),
+            remove_old_files: None,
+            run_save,
+        };
         let runner = ServiceRunner::new(
             plan,
             site.id,

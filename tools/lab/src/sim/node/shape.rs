@@ -122,6 +122,7 @@ impl Shape {
             archive: Default::default(),
             history: Default::default(),
             restore_rule: None,
+            skips: Default::default(),
             voters,
             learners: Vec::new(),
             standbys: Default::default(),

@@ -13,10 +13,9 @@ use parking_lot::Mutex;
 use super::is_consumer;
 use super::{ALARMS, REMINDERS};
 use crate::sim::invariants::ROWS;
-use crate::sim::node::snapshot_files::MemoryFiles;
 use tercet::agent::service::ServicePlan;
 use tercet::base::checksum::{fold64, hash64};
-use tercet::base::ids::{Incarnation, NodeId};
+use tercet::base::ids::NodeId;
 use tercet::entry::{Entry, LATER_PREFIX, REPLY_ATTRIBUTE};
 use tercet::service::{ReplayError, plan_service, replay_from_each_snapshot};
 use tercet::{Due, Event, Outputs, Service, StoredEvent};
@@ -29,9 +28,7 @@ const ACCOUNTS: u64 = 64;
 pub enum ServiceKind {
     /// Equal states have equal bytes.
     Sorted,
-    /// Each instance saves the accounts in another order.
-    Shuffled,
-    /// Like `Shuffled`, but it has `hash`.
+    /// Each instance saves the accounts in another order, and has `hash`.
     Hashed,
     /// Its outputs depend on the order of a `HashMap`.
     HashMap,
@@ -49,7 +46,6 @@ pub struct ServiceRecord {
     pub saves: AtomicU64,
     /// Their closures wait, and no service hangs in another way.
     pub holds_saves: AtomicBool,
-    files: Mutex<BTreeMap<(NodeId, Incarnation), Arc<MemoryFiles>>>,
     wrong: Mutex<Option<WrongNode>>,
 }
 
@@ -67,10 +63,6 @@ impl ServiceRecord {
     /// The first offset at which two services had different states.
     pub fn difference(&self) -> Option<String> {
         self.difference.lock().clone()
-    }
-
-    pub fn files_of(&self, node: NodeId, incarnation: Incarnation) -> Arc<MemoryFiles> {
-        Arc::clone(self.files.lock().entry((node, incarnation)).or_default())
     }
 
     pub fn skip_next_event(&self, id: NodeId) {
@@ -213,7 +205,7 @@ impl Service for Counter {
         let offset = self.offset;
         let events = self.events;
         let mut balances = Vec::from_iter(self.balances.clone());
-        if matches!(self.kind, ServiceKind::Shuffled | ServiceKind::Hashed) {
+        if self.kind == ServiceKind::Hashed {
             balances.sort_by_key(|(account, _)| hash64(self.key, &account.to_le_bytes()));
         }
         Box::new(move |out| {

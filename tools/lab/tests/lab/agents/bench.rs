@@ -123,6 +123,7 @@ pub fn configuration(voters: u16) -> Configuration {
         archive: Default::default(),
         history: Default::default(),
         restore_rule: None,
+        skips: Default::default(),
         voters,
         learners: Vec::new(),
         standbys: Default::default(),

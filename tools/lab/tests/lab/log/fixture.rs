@@ -59,6 +59,7 @@ pub fn first_entry() -> Entry {
         archive: Default::default(),
         history: Default::default(),
         restore_rule: None,
+        skips: Default::default(),
         voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation(0) }],
         learners: Vec::new(),
         standbys: Default::default(),

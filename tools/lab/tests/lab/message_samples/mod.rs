@@ -190,6 +190,9 @@ fn reports() -> [Report; 17] {
         Report::FlushTime { flush_ns: 1_500_000 },
         Report::ClockTime { unix_ns: 1_797_869_988_000_000_000 },
         Report::ServiceVersion { checksum: 0x1ad5_be0d },
+        Report::TickSums {
+            sums: vec![tercet::protocol::peer::TickSum { index: LogIndex(12), sum: 0x1ad5_be0d }],
+        },
         Report::Subscribers { has_subscribers: true },
         Report::Retention(RetentionSettings { slack_age_ns: Some(600_000_000_000), ..settings }),
         Report::CopyRefused { start: StartId { count: 4, nonce: 0x5eed } },
@@ -360,6 +363,14 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::ListTerms { request_id: 5 }),
         ("", ClientMessage::UseProducer { name: "publish-1" }),
         ("", ClientMessage::AwaitAnswers { producer_id: ProducerId(7), epoch: Epoch(2) }),
+        (
+            "",
+            ClientMessage::OrderService {
+                request_id: 9,
+                name: "book",
+                order: tercet::protocol::client::ServiceOrder::Skip { offset: Offset(40) },
+            },
+        ),
         ("", ClientMessage::ReadTable { request_id: 5, is_current: true, offset: Offset::ZERO, read }),
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
