@@ -34,7 +34,7 @@ const RULES: &[(&str, &[&str])] = &[
         "backup",
         &["settings", "raft", "stream", "log", "protocol", "archive", "config", "lifecycle", "client"],
     ),
-    ("service", &["protocol::client", "agent", "lifecycle", "client"]),
+    ("service", &["protocol::client", "protocol::child", "agent", "lifecycle", "client"]),
     (
         "service::test",
         &["stream", "log", "protocol", "archive", "tables", "agent", "backup", "service", "client"],

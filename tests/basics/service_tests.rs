@@ -29,11 +29,12 @@ enum Mistake {
     Address,
     HashOrder,
     ReplyOrder,
+    NoHash,
 }
 
 type Counts = HashMap<String, u64>;
 
-/// Counts words. Its snapshots have the order of a `HashMap`, which is no mistake.
+/// Counts words. Its snapshots have the order of a `HashMap`, so it needs a `hash`.
 struct Words {
     mistake: Mistake,
     counts: Arc<Mutex<Counts>>,
@@ -64,7 +65,12 @@ impl Service for Words {
 
     fn hash(&self) -> Option<u64> {
         let counts = self.counts.lock().expect("no panic");
-        (self.mistake == Mistake::HashOrder).then(|| crc32(format!("{counts:?}").as_bytes()).into())
+        let sum = |text: String| u64::from(crc32(text.as_bytes()));
+        match self.mistake {
+            Mistake::NoHash => None,
+            Mistake::HashOrder => Some(sum(format!("{counts:?}"))),
+            _ => Some(counts.iter().map(|pair| sum(format!("{pair:?}"))).sum()),
+        }
     }
 
     fn save(&self) -> WriteState {
@@ -135,6 +141,7 @@ fn nondeterminism_is_found() {
     assert_found(Mistake::MapOrder, 20, &["the body '{", "not deterministic"]);
     assert_found(Mistake::ReplyOrder, 20, &["has the reply '{", "not deterministic"]);
     assert_found(Mistake::HashOrder, 20, &["the last state has another `hash`", "not deterministic"]);
+    assert_found(Mistake::NoHash, 20, &["other bytes, and the service has no `hash`", "not deterministic"]);
     assert_found(Mistake::Clock, 20, &["the body 'SystemTime", "not deterministic"]);
     assert_found(Mistake::Address, 1, &["the error 'bad total at 0x", "not deterministic"]);
 }
@@ -273,7 +280,7 @@ fn partial_writes_and_reads_are_found() {
 
 #[test]
 fn later_and_last_snapshots_are_loaded() {
-    assert_flaw_found(Flaw::StaleCopy, "set get", "reuse outdated bytes");
+    assert_flaw_found(Flaw::StaleCopy, "set get", "or reuse outdated bytes");
     assert_flaw_found(Flaw::LoadsOnlyZero, "set", "`load` fails: not zero");
 }
 

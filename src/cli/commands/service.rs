@@ -175,7 +175,8 @@ fn replay(ReplayOptions { name, directory, replies, command }: &ReplayOptions) -
         ReplayError::Unusable(text) => Failure::usage(text),
         error => Failure::new(FAILED, error.to_string()),
     })?;
-    let (first, last) = (replayed.first, replayed.end.0.saturating_sub(1));
+    let first = replayed.first;
+    let last = replayed.end.0.saturating_sub(1);
     output::print_stdout(format_args!(
         "the outputs of the events from offset {first} to {last} are the same\n"
     ))?;

@@ -47,6 +47,11 @@ impl Cluster {
     #[doc(hidden)]
     pub fn order_service(&self, name: &str, order: ServiceOrder) -> Result<u64, Error> {
         check_service_name(name)?;
+        if let ServiceOrder::Restart { node } = order
+            && !self.members()?.members.iter().any(|member| member.node_id == node.0)
+        {
+            return Err(Error::BadName(format!("node {node} is no member of the cluster")));
+        }
         let mut requester = Requester::new(self)?;
         Ok(requester
             .ask_service(|request_id| ClientMessage::OrderService { request_id, name, order })?

@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use tercet_core::base::checksum::hash64;
 use tercet_core::base::ids::Sequence;
 use tercet_core::base::limits::QUERY_BYTES_MAX;
 use tercet_core::net::shared_memory::Pipe;
@@ -93,7 +94,10 @@ impl Host {
                 "no node has started this service ({error}); name it in the node's [[services]], or run `tercet dev --service NAME -- COMMAND`"
             ))
         })?;
-        Ok(Self::new(Box::new(pipe), version))
+        // The node may see only a script that has started this program.
+        let program = if version.is_empty() { std::fs::read("/proc/self/exe").ok() } else { None };
+        let checksum = program.map(|bytes| format!("{:012x}", hash64(0, &bytes) >> 16));
+        Ok(Self::new(Box::new(pipe), checksum.as_deref().unwrap_or(version)))
     }
 
     pub fn new(duplex: Box<dyn Duplex + Send>, version: &str) -> Self {

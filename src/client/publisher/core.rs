@@ -21,7 +21,7 @@ use tercet_core::protocol::client::{
 
 use super::calls::{Calls, push_call_or_copy};
 use super::event::{AckRange, Event, FlatEvent, Refusal};
-use super::followers::Lead;
+use super::lead::Lead;
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
 use super::repetition::Repetition;

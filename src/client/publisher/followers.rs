@@ -2,50 +2,13 @@
 //!
 //! The leader still answers each event. So the publisher takes a follower's answer only in the plain case, and otherwise ignores it: the
 //! answer is for the oldest event in flight, and that event is no repetition.
-//!
-//! The leader counts an event against the connection's credit until it has answered it itself. [`Lead`] keeps that credit in use.
 
-use tercet_core::base::ids::Sequence;
 use tercet_core::protocol::client::{AckKind, AckRun, ClientMessage, ReplyKind, ServerMessage};
 
 use super::core::{Core, Identity, Mode};
 use crate::error::Error;
-use crate::links::{Credit, LinkRef, Links};
+use crate::links::{LinkRef, Links};
 use crate::requests::queue::Answer;
-
-/// The followers may be ahead of the leader by this many events.
-const EVENTS_AHEAD_MAX: usize = 64;
-/// After the leader was first this often in a row, no follower is expected any more.
-const CHANCES: u8 = 8;
-
-/// How far the followers are ahead of the leader.
-#[derive(Default)]
-pub(super) struct Lead {
-    /// The events that only a follower has answered.
-    events: usize,
-    /// Half of the leader's credit, at most [`EVENTS_AHEAD_MAX`].
-    events_max: usize,
-    chances: u8,
-}
-
-impl Lead {
-    pub(super) const fn is_expected(&self) -> bool {
-        self.chances > 0
-    }
-
-    /// The part of the leader's credit that new events may use.
-    pub(super) fn reduce(&mut self, credit: Credit) -> Credit {
-        self.events_max = EVENTS_AHEAD_MAX.min(credit.events / 2);
-        Credit { events: credit.events.saturating_sub(self.events), ..credit }
-    }
-
-    /// The leader answers this run. `first` is the oldest event without an answer.
-    pub(super) fn note_leader(&mut self, run: &AckRun, first: Sequence) {
-        let late = first.0.saturating_sub(run.first_sequence.0).min(run.count.into());
-        self.events = self.events.saturating_sub(late as usize);
-        self.chances = self.chances.saturating_sub((late == 0).into());
-    }
-}
 
 impl Core {
     /// Asks a node for its answers as follower. Any node can become one.
@@ -94,11 +57,10 @@ impl Core {
             && self.repetition.is_none()
             // All these events were sent to the present leader, so it will answer them too.
             && count <= self.outbox.len() - self.outbox.unsent_events()
-            && self.lead.events + count <= self.lead.events_max
+            && self.lead.has_space_for(count)
             && self.outbox.acknowledge(run, self.first_new_sequence).is_ok();
         if is_taken {
-            self.lead.events += count;
-            self.lead.chances = CHANCES;
+            self.lead.note_follower(count);
         }
         is_taken
     }

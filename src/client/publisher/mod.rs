@@ -16,6 +16,7 @@ mod core;
 mod engine;
 pub(super) mod event;
 mod followers;
+mod lead;
 mod outbox;
 mod pending;
 mod refusals;

@@ -5,10 +5,10 @@
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::time::Duration;
 
 use super::client::{ReplyKind, ReplyView};
 use crate::base::bytes::{ByteReader, ByteWriter};
+pub use crate::base::duplex::Duplex;
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::limits::{REPLY_BYTES_MAX, SERVICE_OUTPUTS_BYTES_MAX};
 use crate::entry::{EventView, parse_event};
@@ -200,19 +200,6 @@ impl<'a> FromChild<'a> {
         };
         (reader.left() == 0).then_some(message)
     }
-}
-
-/// A stream of bytes in both directions. `read` and `write` return `WouldBlock` in place of waiting.
-pub trait Duplex {
-    /// Zero: the other side has ended.
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize>;
-
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize>;
-
-    /// Lets the other side know of the written bytes. Then waits for new bytes or new space.
-    fn wait(&mut self, timeout: Duration) -> io::Result<()>;
-
-    fn set_spinning(&mut self, _spins: bool) {}
 }
 
 /// The frames of one side. The node reads while it writes, so that two full rings can't block each other.

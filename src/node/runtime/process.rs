@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process_group, set_parent_process_death_signal};
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
-use tercet_core::base::checksum::hash64;
 use tercet_core::base::service::ServiceKind;
 use tercet_core::base::text::shown;
 use tercet_core::net::shared_memory::Pipe;
@@ -19,6 +18,8 @@ use crate::settings::{IdleStrategy, ServiceCommand, Settings};
 
 /// A process has ended this long after its connection, at the latest.
 const EXIT_WAIT: Duration = Duration::from_secs(1);
+/// A process has this long to exit after the node has closed its connection.
+const CLEAN_EXIT_WAIT: Duration = Duration::from_millis(100);
 /// If memory runs out, the kernel should end the service, and not the node.
 const OOM_SCORE: &str = "500";
 
@@ -77,26 +78,26 @@ struct OwnProcess(std::process::Child);
 
 impl Process for OwnProcess {
     fn find_exit(&mut self, is_expected: bool) -> Option<String> {
+        self.wait_for_exit(if is_expected { EXIT_WAIT } else { Duration::ZERO })
+    }
+}
+
+impl OwnProcess {
+    fn wait_for_exit(&mut self, limit: Duration) -> Option<String> {
         let started = Instant::now();
         loop {
             match self.0.try_wait() {
-                Ok(None) if is_expected && started.elapsed() < EXIT_WAIT => {
-                    std::thread::sleep(Duration::from_millis(1))
-                }
+                Ok(None) if started.elapsed() < limit => std::thread::sleep(Duration::from_millis(1)),
                 Ok(status) => return status.map(|status| status.to_string()),
                 Err(error) => return Some(error.to_string()),
             }
         }
     }
-
-    fn describe_build(&self) -> String {
-        let program = std::fs::read(format!("/proc/{}/exe", self.0.id()));
-        program.map_or_else(|_| String::new(), |bytes| format!("{:012x}", hash64(0, &bytes) >> 16))
-    }
 }
 
 impl Drop for OwnProcess {
     fn drop(&mut self) {
+        self.wait_for_exit(CLEAN_EXIT_WAIT);
         // The command can be a script that has started the program. These calls fail only if the processes have ended.
         let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
         let _ = self.0.kill();

@@ -170,7 +170,7 @@ fn bench_measures_replies() {
     assert!(sleeping.contains("\nreply "), "{sleeping}");
     let cluster = TestCluster::start(1);
     let without_service = start(&format!("bench --servers {} {load}", cluster.servers()), &[]).wait();
-    assert!(without_service.expect_code(2).stderr.contains("the cluster has no service 'bench.echo'"));
+    assert!(without_service.expect_code(1).stderr.contains("the cluster has no service 'bench.echo'"));
     start("bench --call --timers 5", &[]).wait().expect_code(2).expect_line("--call");
     if find_node_core().is_some() {
         let result = start(&format!("{SPIN} --shared-memory {load}"), &[]).wait().expect_code(0).json();

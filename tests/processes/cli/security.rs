@@ -102,7 +102,12 @@ fn each_command_needs_a_certificate() {
         let text = refused.text() + &refused.stderr;
         assert!(text.contains("this node accepts only TLS; use --tls-cert"), "{command:?}: {text}");
         use_certificate(Some(files.path().join("billing.pem")));
-        run(&arguments).expect_code(0);
+        if ["status", "top"].contains(&command[0]) {
+            // They wait only briefly for each node.
+            wait_for("an answer", || (run(&arguments).code == Some(0)).then_some(()));
+        } else {
+            run(&arguments).expect_code(0);
+        }
     }
 }
 

@@ -164,10 +164,11 @@ fn three_states_need_a_trusted_node() {
 
 #[test]
 fn new_snapshot_format_passes_a_rolling_upgrade() {
-    let mut nodes = Nodes::start_programs("", |_| quiet());
+    let hashed = || Program { has_hash: true, ..quiet() };
+    let mut nodes = Nodes::start_programs("", |_| hashed());
     let offset = nodes.publish(&["5"]);
     for at in 0..3 {
-        nodes.start_program(at, Some("sum"), Program { has_new_format: true, ..quiet() });
+        nodes.start_program(at, Some("sum"), Program { has_new_format: true, ..hashed() });
         nodes.wait_for_comparison();
         assert_eq!(nodes.list_sums(offset), ["5"; 3]);
     }

@@ -36,4 +36,5 @@ fn leader_with_wrong_replies_is_outvoted() {
     // Its state is right, so only the replies show the defect.
     wait_for("a right reply", || (caller.call(Event::new("in", "0")).unwrap().body == b"0").then_some(()));
     wait_for("the verdict", || (nodes.status(wrong)["service"]["was_outvoted"] == true).then_some(()));
+    wait_for("another leader", || (nodes.leader() != wrong).then_some(()));
 }

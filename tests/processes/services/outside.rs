@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
+use super::agreement::quiet;
 use super::{Arc, Event, Nodes, Ordering, Program, Sum, fs, run, wait_for};
 use crate::cluster::signal_pid;
 
@@ -74,7 +75,7 @@ fn event_that_ends_the_children_is_skipped() {
             "{problem}"
         );
     }
-    nodes.command(&["consumer", "reset", "sum"]).expect_line("'sum' is a service");
+    nodes.command(&["consumer", "reset", "sum", "--to", "next"]).expect_line("'sum' is a service");
     nodes.command(&["service", "skip", "sum", "3"]).expect_code(2).expect_line("add --yes");
     nodes.command(&["service", "skip", "sum", "3", "--yes"]).expect_code(0);
     assert_eq!(nodes.read_outputs(1, 3), ["1 out 1", "2 sum.dead-letter crash", "3 out 3"]);
@@ -102,10 +103,22 @@ fn event_that_stops_a_service_in_the_node_is_skipped() {
 }
 
 #[test]
+fn event_that_was_answered_is_not_skipped() {
+    let mut nodes = Nodes::new(1, "");
+    nodes.start_program(0, Some("sum"), quiet());
+    let mut caller = nodes.client().publisher("desk").unwrap().into_caller("sum").unwrap();
+    assert_eq!(caller.call(Event::new("in", "1")).unwrap().body, b"1");
+    nodes.start_program(0, Some("sum"), Program { panics: true.into(), ..quiet() });
+    nodes.wait_for_service(0, "stopped");
+    nodes.command(&["service", "skip", "sum", "1", "--yes"]).expect_line("has applied offset 1 before");
+}
+
+#[test]
 fn restart_runs_a_new_child_and_a_stop_ends_it() {
     let mut nodes = start_with(1, &child_command());
     let first = find_child(&nodes, 0);
     nodes.command(&["service", "restart", "other", "--node", "1"]).expect_line("other");
+    nodes.command(&["service", "restart", "sum", "--node", "9"]).expect_line("node 9 is no member");
     nodes.command(&["service", "restart", "sum", "--node", "1"]).expect_code(0);
     let second = wait_for("another child", || Some(find_child(&nodes, 0)).filter(|pid| *pid != first));
     nodes.stop(0);

@@ -29,7 +29,7 @@ fn service_waits_for_an_order_after_an_erasure() {
     nodes.start_as(0, None);
     let mut publisher = nodes.client().publisher("shop").unwrap();
     publisher.publish(Event::new("in", "100").key("alice")).unwrap();
-    nodes.command(&["topic", "erase", "in", "--key", "alice", "--yes"]).expect_code(0);
+    nodes.command(&["topic", "erase", "in", "--key", "alice", "--yes"]).expect_code(7);
 
     nodes.start_as(0, Some("sum"));
     nodes.wait_for_note("tercet service begin");
@@ -41,4 +41,6 @@ fn service_waits_for_an_order_after_an_erasure() {
     assert_eq!(begun.json()["first_offset"], 2);
     let offset = nodes.publish(&["1"]);
     assert_eq!(nodes.ask(0, "", offset).unwrap(), "1");
+    nodes.take_snapshot(&[]);
+    nodes.command(&["service", "begin", "sum", "--from", "now"]).expect_line("has begun already");
 }

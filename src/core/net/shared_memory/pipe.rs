@@ -16,7 +16,7 @@ use socket2::{Domain, Socket, Type};
 use super::channel::Channel;
 use super::invitation::{receive_file, send_file};
 use super::system::Mapping;
-use crate::protocol::child::Duplex;
+use crate::base::duplex::Duplex;
 
 const RING_BYTES: usize = 1 << 20;
 /// The socket is private, so this value only tells a node from any other input.

@@ -87,6 +87,9 @@ impl Batcher {
     }
 
     pub(super) fn finish_output_waits(&mut self) -> usize {
+        if self.output_waits.is_empty() {
+            return 0;
+        }
         let mut work = 0;
         for (token, term, mut wait) in std::mem::take(&mut self.output_waits) {
             let is_leader = self.cx.raft.is_leader() && self.cx.raft.term() == term;

@@ -20,15 +20,14 @@ use super::machine::{Interrupt, ProcessEnd, StateMachine, WriteState};
 
 /// While the child works, the node looks this often for its first results, and for a reason to give up.
 const WAIT: Duration = Duration::from_millis(10);
+/// After about 5 s without a hello, the node logs a warning.
+const HELLO_WAITS: u32 = 500;
 pub const VERSION_BYTES_MAX: usize = 64;
 
 /// The process behind a [`Duplex`]. Dropping it kills the process.
 pub trait Process {
     /// How it has ended. `None`: it runs. `is_expected`: it has closed its connection.
     fn find_exit(&mut self, is_expected: bool) -> Option<String>;
-
-    /// Names the build of a program that has no version.
-    fn describe_build(&self) -> String;
 }
 
 pub struct ChildSettings<'a> {
@@ -75,9 +74,6 @@ impl Child {
     fn receive_hello(&mut self) -> Result<String, String> {
         self.receive()?;
         match self.message() {
-            Some(FromChild::Hello { protocol: CHILD_PROTOCOL, version: "" }) => {
-                Ok(self.process.describe_build())
-            }
             Some(FromChild::Hello { protocol: CHILD_PROTOCOL, version })
                 if version.len() <= VERSION_BYTES_MAX && !version.contains(char::is_control) =>
             {
@@ -113,7 +109,7 @@ impl Child {
     /// Sends and waits, until `is_done`. That also learns whether all is sent.
     fn exchange(&mut self, is_done: impl Fn(&mut Frames, bool) -> io::Result<bool>) -> Result<(), String> {
         let mut exit = None;
-        let mut has_waited = false;
+        let mut waits = 0_u32;
         while self.end.is_none() {
             let done = self.frames.send().and_then(|is_sent| is_done(&mut self.frames, is_sent));
             self.end = match done {
@@ -123,9 +119,13 @@ impl Child {
                 Ok(false) if (self.interrupt)() => Some(ProcessEnd::Interrupted),
                 Ok(false) => {
                     // A process of the child can keep the connection open.
-                    exit = std::mem::replace(&mut has_waited, true)
-                        .then(|| self.process.find_exit(false))
-                        .flatten();
+                    waits = waits.saturating_add(1);
+                    if waits == HELLO_WAITS && self.version.is_empty() && self.frames.current().is_empty() {
+                        tracing::warn!(
+                            "the service's process runs, but has not called `serve` yet; check its command"
+                        );
+                    }
+                    exit = (waits > 1).then(|| self.process.find_exit(false)).flatten();
                     self.frames.duplex.wait(WAIT).err().map(|error| ProcessEnd::Invalid(error.to_string()))
                 }
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
@@ -227,24 +227,25 @@ impl StateMachine for Child {
 
     fn save(&mut self) -> Result<WriteState, String> {
         self.send(&ToChild::Save);
-        let mut state = Vec::new();
+        // `None`: the state is too large. The service continues, so the rest is read too.
+        let mut state = Some(Vec::new());
+        let limit = self.state_bytes_max;
         loop {
             self.receive()?;
-            let is_full = match self.message() {
+            match self.message() {
                 Some(FromChild::State(bytes)) => {
-                    let fits = (state.len() + bytes.len()) as u64 <= self.state_bytes_max
-                        && state.try_reserve(bytes.len()).is_ok();
-                    state.extend_from_slice(if fits { bytes } else { &[] });
-                    !fits
+                    state.take_if(|state| {
+                        (state.len() + bytes.len()) as u64 > limit || state.try_reserve(bytes.len()).is_err()
+                    });
+                    state.iter_mut().for_each(|state| state.extend_from_slice(bytes));
                 }
-                Some(FromChild::Done) => return Ok(Box::new(move |out| out.write_all(&state))),
+                Some(FromChild::Done) => {
+                    let state = state.ok_or_else(|| {
+                        format!("its state exceeds the memory, or the {limit} bytes of limits.service_state_bytes_max")
+                    })?;
+                    return Ok(Box::new(move |out| out.write_all(&state)));
+                }
                 _ => return Err(self.take_failure()),
-            };
-            if is_full {
-                let limit = self.state_bytes_max;
-                return Err(self.refuse(&format!(
-                    "its state exceeds the memory, or the {limit} bytes of limits.service_state_bytes_max"
-                )));
             }
             if (self.interrupt)() {
                 self.end = Some(ProcessEnd::Interrupted);
@@ -315,10 +316,6 @@ mod tests {
     impl Process for NoProcess {
         fn find_exit(&mut self, is_expected: bool) -> Option<String> {
             is_expected.then(|| "exit status: 0".to_owned())
-        }
-
-        fn describe_build(&self) -> String {
-            String::new()
         }
     }
 
@@ -401,11 +398,12 @@ mod tests {
     }
 
     #[test]
-    fn endless_state_is_refused() {
+    fn large_state_fails_only_the_save() {
         let mut frames = Vec::new();
         (0..3).for_each(|_| FromChild::State(b"12345").encode(&mut frames));
-        assert!(
-            connect(&frames).save().err().unwrap().contains("the 10 bytes of limits.service_state_bytes_max")
-        );
+        FromChild::Done.encode(&mut frames);
+        let mut child = connect(&frames);
+        assert!(child.save().err().unwrap().contains("the 10 bytes of limits.service_state_bytes_max"));
+        assert!(child.end.is_none());
     }
 }

@@ -7,7 +7,7 @@
 use std::sync::mpsc::{Receiver, TryRecvError, channel, sync_channel};
 
 use tercet_core::base::checksum::fold64;
-use tercet_core::base::ids::{LogIndex, Offset};
+use tercet_core::base::ids::{LogIndex, Offset, Sequence};
 use tercet_core::entry::{Comparison, Entry, StatePart};
 
 use super::restart::Activity;
@@ -43,7 +43,7 @@ pub(super) struct Voting {
     /// The first event after the snapshot that the service has loaded after an outvote.
     pub(super) repaired_at: Option<Offset>,
     /// The last entry at which this service was outvoted.
-    handled: LogIndex,
+    pub(super) handled: LogIndex,
 }
 
 impl Voting {
@@ -85,7 +85,7 @@ impl ServiceRunner {
         self.voting.tried = index;
         self.timing.note(Work::Pause);
         let seed = self.sum_results(running);
-        self.marker.set(running.next_offset, self.kept.next_output());
+        self.marker.set(running.next_offset, Sequence::ZERO);
         let hash = guard(|| running.machine.hash()).flatten();
         self.marker.clear();
         self.check_process(&mut running.machine, Activity::Hashing)?;

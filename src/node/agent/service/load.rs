@@ -51,9 +51,14 @@ impl ServiceRunner {
             return Ok(0);
         };
         self.voting.repaired_at = self.outvoted_at.take().map(|_| next_offset);
+        if self.voting.repaired_at.is_some() {
+            // Verdicts from before the snapshot concern the dropped state.
+            self.voting.handled = self.voting.handled.max(saved.next_index.prev());
+        }
         self.rings.progress.set(Phase::Loading, saved.next_index, Offset::ZERO);
         self.marker.set(next_offset, Sequence::ZERO);
-        let (kind, node) = (self.plan.kind, self.node);
+        let kind = self.plan.kind;
+        let node = self.node;
         let defect = |text: String| defect(kind, node, next_offset, &text);
         let interrupt = self.make_interrupt();
         let mut machine = guard(|| (self.plan.create)(interrupt)).flatten().map_err(defect)?;

@@ -1,5 +1,6 @@
 //! Remembers at which event a process has ended. An abort or a stack overflow in the program would otherwise end all nodes at the
-//! same event, again after each restart. A second marker in the same file does that for saves.
+//! same event, again after each restart. A second marker in the same file does that for saves, and a third has the last event
+//! that the service has ever applied.
 //!
 //! The service writes an event's offset into a mapped file before it calls the program, and clears the offset afterwards. An offset that is
 //! still there at the next start counts as an *end*: the process has died at that event. After three ends at one event, the node starts
@@ -11,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use memmap2::{MmapMut, MmapOptions};
-use tercet_core::base::ids::{COUNTER_MAX, Offset, Sequence};
+use tercet_core::base::ids::{COUNTER_MAX, Offset, ProducerId, Sequence};
 
 /// After this many ends at one event, the next start leaves the service stopped. A single end can be a coincidence.
 pub(super) const ENDS_MAX: u64 = 3;
@@ -28,25 +29,53 @@ const BYTES: usize = 32;
 #[derive(Default)]
 pub struct Marker(Option<MmapMut>);
 
-/// The two markers of a file.
+/// The markers of a file.
 #[derive(Default)]
 pub struct Markers {
     pub events: Marker,
     pub saves: Marker,
+    pub furthest: Furthest,
+}
+
+/// The last event that a service has applied on this node, in any start. Its results may have left the node, so nobody may skip it.
+#[derive(Default)]
+pub struct Furthest(Marker);
+
+impl Furthest {
+    const SERVICE: usize = 0;
+    const OFFSET: usize = 1;
+
+    pub(super) fn get(&self, service: ProducerId) -> Offset {
+        Offset(if self.0.get(Self::SERVICE) == service.0 { self.0.get(Self::OFFSET) } else { 0 })
+    }
+
+    /// For a start that doesn't know its service yet.
+    pub(super) fn get_any(&self) -> Offset {
+        Offset(self.0.get(Self::OFFSET))
+    }
+
+    pub(super) fn set(&mut self, service: ProducerId, offset: Offset) {
+        self.0.put(Self::OFFSET, offset.0);
+        self.0.put(Self::SERVICE, service.0);
+    }
 }
 
 impl Marker {
-    /// Opens or creates the file, with the markers for events and for saves. The caller must have the lock of the data directory.
+    /// Opens or creates the file. The caller must have the lock of the data directory.
     pub fn open(path: &Path) -> io::Result<Markers> {
         let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        if file.read_exact(&mut [0; 2 * BYTES]).is_err() {
+        if file.read_exact(&mut [0; 3 * BYTES]).is_err() {
             crate::log::give_to_owner(&file, path);
             // Real bytes, because a write into a hole of a mapped file can't report a full disk.
-            file.write_all_at(&[0; 2 * BYTES], 0)?;
+            file.write_all_at(&[0; 3 * BYTES], 0)?;
         }
         // SAFETY: the lock keeps other nodes away from the file, and nothing shortens it. All bytes are valid numbers.
         let map = |start: usize| unsafe { MmapOptions::new().offset(start as u64).len(BYTES).map_mut(&file) };
-        Ok(Markers { events: Self(Some(map(0)?)), saves: Self(Some(map(BYTES)?)) })
+        Ok(Markers {
+            events: Self(Some(map(0)?)),
+            saves: Self(Some(map(BYTES)?)),
+            furthest: Furthest(Self(Some(map(2 * BYTES)?))),
+        })
     }
 
     /// Call this once for each start. Returns the event at which the process has ended too often, and its first output. The next start tries again.
@@ -60,7 +89,7 @@ impl Marker {
         (ends == ENDS_MAX).then(|| (Offset(current), Sequence(self.get(NEXT_OUTPUT))))
     }
 
-    /// The program's code is about to handle this event.
+    /// The program's code is about to run at this event. `next_output` is zero unless it applies the event.
     pub(super) fn set(&mut self, offset: Offset, next_output: Sequence) {
         self.put(NEXT_OUTPUT, next_output.0);
         self.put(CURRENT, offset.0);
@@ -111,7 +140,7 @@ mod tests {
     fn finished_save_resets_the_count() {
         let dir = tempfile::tempdir().unwrap();
         let run = |is_finished| {
-            let Markers { mut events, mut saves } = Marker::open(&dir.path().join("marker")).unwrap();
+            let Markers { mut events, mut saves, .. } = Marker::open(&dir.path().join("marker")).unwrap();
             assert_eq!(events.count_ends(), None);
             let is_deadly = saves.count_ends().is_some();
             if is_finished {

@@ -35,7 +35,7 @@ mod timing;
 pub use compare::replaces_outvoted;
 pub use load::{first_rules, load_state};
 pub use machine::{Interrupt, Machine, ProcessEnd, StateMachine, WriteState};
-pub use marker::{Marker, Markers};
+pub use marker::{Furthest, Marker, Markers};
 pub use outputs::{KeptOutputs, is_same_output};
 pub use question::{Answer, DueRows, Question, Sweep};
 pub use replies::{LAYOUTS, StoredReplies};
@@ -54,7 +54,7 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 use tercet_core::base::clock::{NS_PER_MS, NS_PER_S};
-use tercet_core::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId};
+use tercet_core::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use tercet_core::base::limits::QUERY_BYTES_MAX;
 use tercet_core::base::service::ServiceKind;
 use tercet_core::entry::{
@@ -295,6 +295,7 @@ pub struct ServiceRunner {
     has_queried: bool,
     saver: Saver,
     marker: Marker,
+    furthest: Furthest,
     control: Control,
     now_ns: u64,
     next_compaction_ns: u64,
@@ -310,7 +311,7 @@ impl ServiceRunner {
         Surroundings { markers, timing, remove_old_files, run_save }: Surroundings,
         control: Control,
     ) -> Self {
-        let Markers { events: mut marker, saves: save_marker } = markers;
+        let Markers { events: mut marker, saves: save_marker, furthest } = markers;
         let crash = marker.count_ends();
         let mut runner = Self {
             plan,
@@ -335,6 +336,7 @@ impl ServiceRunner {
             queries: VecDeque::new(),
             has_queried: false,
             marker,
+            furthest,
             control,
             now_ns: 0,
             next_compaction_ns: 0,
@@ -342,7 +344,12 @@ impl ServiceRunner {
         if let Some((offset, next_output)) = crash {
             runner.rings.progress.set_next_output(next_output);
             runner.rings.progress.set_offset(offset.prev());
-            runner.end(defect(runner.plan.kind, node, offset, "the process ended there three times"));
+            let is_in_apply = next_output > Sequence::ZERO;
+            if is_in_apply && offset > runner.furthest.get_any() {
+                runner.rings.progress.set_new_event(offset);
+            }
+            let explain = if is_in_apply { defect_at_event } else { defect };
+            runner.end(explain(runner.plan.kind, node, offset, "the process ended there three times"));
         }
         runner
     }
@@ -577,15 +584,23 @@ impl ServiceRunner {
     ) -> Result<(), End> {
         let next_output = self.kept.next_output();
         self.marker.set(offset, next_output);
+        let is_new = self.plan.kind == ServiceKind::Program && offset > self.furthest.get(running.id);
+        if is_new {
+            self.rings.progress.set_new_event(offset);
+        }
         let input = make_input(entry, offset, producer.name, event, running.id, running.rules, &self.skips);
         let log_time_ns = entry.header().log_time_ns;
         let outputs = match guard(|| running.machine.apply(&input, log_time_ns, next_output)).flatten() {
             Ok(outputs) => outputs,
             Err(text) => {
                 self.check_process(&mut running.machine, Activity::Applying(offset))?;
-                return Err(defect(self.plan.kind, self.node, offset, &text));
+                return Err(defect_at_event(self.plan.kind, self.node, offset, &text));
             }
         };
+        if is_new {
+            self.furthest.set(running.id, offset);
+            self.rings.progress.set_new_event(Offset::ZERO);
+        }
         if !outputs.is_empty() {
             self.kept.add(&outputs);
             self.kept.send(&mut self.rings.outputs);
@@ -743,13 +758,22 @@ fn check_answer_size(answer: Vec<u8>) -> Result<Vec<u8>, String> {
     }
 }
 
-fn defect(kind: ServiceKind, node: NodeId, offset: Offset, reason: &str) -> End {
-    let noun = kind.noun();
+fn describe_defect(kind: ServiceKind, node: NodeId, offset: Offset, reason: &str) -> String {
     let advice = match kind {
-        ServiceKind::Program => "correct the program and restart it, or use `tercet service skip`",
+        ServiceKind::Program => "correct the program and restart it",
         ServiceKind::Tables => "restart the node",
     };
-    End::Defect(format!("the {noun} stopped at offset {offset} on node {node}: {reason}; {advice}"))
+    format!("the {} stopped at offset {offset} on node {node}: {reason}; {advice}", kind.noun())
+}
+
+fn defect(kind: ServiceKind, node: NodeId, offset: Offset, reason: &str) -> End {
+    End::Defect(describe_defect(kind, node, offset, reason))
+}
+
+/// For a defect in `apply`.
+fn defect_at_event(kind: ServiceKind, node: NodeId, offset: Offset, reason: &str) -> End {
+    let skip = if kind == ServiceKind::Program { ", or use `tercet service skip`" } else { "" };
+    End::Defect(describe_defect(kind, node, offset, reason) + skip)
 }
 
 /// Calls the program. The error is the beginning of a panic's text.

@@ -207,6 +207,8 @@ impl Queue {
 #[derive(Default)]
 pub struct StoredReplies {
     queues: BTreeMap<Owner, Queue>,
+    /// The queue of the last reply, which is the one that callers usually wait for.
+    newest: Option<Owner>,
     bytes: usize,
     sum: u64,
 }
@@ -253,6 +255,7 @@ impl StoredReplies {
         } else {
             Owner::Caller(head.producer)
         };
+        self.newest = Some(owner);
         self.queues.entry(owner).or_default().push(head, topic_crc, parts);
         self.bytes += head.total_bytes();
     }
@@ -263,16 +266,23 @@ impl StoredReplies {
         };
         self.drop_first_if(is_unawaited);
         // Replies with ids can be many without a fault of any caller, and are the least likely to be asked for again.
-        let rank = |owner: Owner, queue: &Queue| {
-            (matches!(owner, Owner::Topic(_)) && queue.bytes > BYTES_MAX / 4, queue.bytes, owner)
-        };
-        let mut largest: BinaryHeap<_> = self.queues.iter().map(|(id, queue)| rank(*id, queue)).collect();
+        let mut id_bytes: usize =
+            self.queues.range(..=Owner::Topic(u32::MAX)).map(|(_, queue)| queue.bytes).sum();
+        let has_ids = |owner: Owner| matches!(owner, Owner::Topic(_));
+        let mut largest = [BinaryHeap::new(), BinaryHeap::new()];
+        self.queues
+            .iter()
+            .for_each(|(id, queue)| largest[usize::from(has_ids(*id))].push((queue.bytes, *id)));
         while self.bytes + new_bytes > BYTES_MAX - FREED_BYTES {
+            let takes_ids = id_bytes > BYTES_MAX / 4 || largest[1].peek() > largest[0].peek();
+            let largest = &mut largest[usize::from(takes_ids)];
             let (.., id) = largest.pop().expect("the bytes belong to replies");
             let queue = self.queues.get_mut(&id).expect("the heap has only stored producers");
             let mut is_first = true;
-            self.bytes -= queue.drop_while(|_| std::mem::take(&mut is_first));
-            largest.push(rank(id, queue));
+            let freed = queue.drop_while(|_| std::mem::take(&mut is_first));
+            self.bytes -= freed;
+            id_bytes -= if takes_ids { freed } else { 0 };
+            largest.push((queue.bytes, id));
         }
     }
 
@@ -296,11 +306,15 @@ impl StoredReplies {
     ) -> ReplyView<'_> {
         let own = self.queues.get(&Owner::Caller(caller)).filter(|_| kind != AckKind::DuplicateId);
         let by_id = || {
-            // The newest reply is the usual case, and needs no search within the queues.
-            let of_topics = || self.queues.range(..=Owner::Topic(u32::MAX)).map(|(_, queue)| queue);
-            let newest =
-                of_topics().filter(|queue| queue.slots.back().is_some_and(|slot| slot.head.offset == offset));
-            newest.chain(of_topics()).find_map(|queue| queue.find(offset.0, |stored| stored.offset.0))
+            let newest = self
+                .newest
+                .filter(|owner| matches!(owner, Owner::Topic(_)))
+                .and_then(|owner| self.queues.get(&owner));
+            let of_topics = self.queues.range(..=Owner::Topic(u32::MAX)).map(|(_, queue)| queue);
+            newest
+                .into_iter()
+                .chain(of_topics)
+                .find_map(|queue| queue.find(offset.0, |stored| stored.offset.0))
         };
         let found = own.and_then(|own| own.find(sequence.0, |stored| stored.sequence.0));
         found.or_else(by_id).unwrap_or(ReplyView::FORGOTTEN)

@@ -11,7 +11,7 @@ use tercet_core::base::ids::Offset;
 use super::machine::{Interrupt, ProcessEnd};
 use super::marker::ENDS_MAX;
 use super::rings::{ServiceAssignment, ServiceEvent};
-use super::{End, KeptOutputs, Machine, ServiceRunner, defect, shorten};
+use super::{End, KeptOutputs, Machine, ServiceRunner, defect, defect_at_event, shorten};
 
 const PAUSE_NS_MIN: u64 = 10 * NS_PER_MS;
 const PAUSE_NS_MAX: u64 = 2 * NS_PER_S;
@@ -101,13 +101,13 @@ impl ServiceRunner {
                     self.saver.note_end_of_process();
                 }
                 tracing::warn!(
-                    "the service's process has ended before offset {} ({how}); starting it again",
-                    offset.next()
+                    "the service's process has ended at offset {offset} ({how}); starting it again"
                 );
                 return Err(End::Restarted);
             }
         };
-        Err(defect(self.plan.kind, self.node, offset, &reason))
+        let explain = if matches!(activity, Activity::Applying(_)) { defect_at_event } else { defect };
+        Err(explain(self.plan.kind, self.node, offset, &reason))
     }
 
     /// Returns 1 if the batcher has ordered a restart. Call this before the assignments are taken, which the batcher sends first.
@@ -115,6 +115,8 @@ impl ServiceRunner {
         let order = self.rings.progress.last_restart_order();
         let is_new = std::mem::replace(&mut self.restarts.order, order) != order;
         if is_new {
+            // If the majority has stopped since, its snapshot never comes. The new state is compared again.
+            self.outvoted_at = None;
             self.restart();
         }
         is_new.into()
@@ -142,6 +144,7 @@ impl ServiceRunner {
         self.is_stopped = false;
         self.restarts = Restarts { order: self.restarts.order, ..Restarts::default() };
         self.marker.reset();
+        self.saver.forget_ends();
         self.end(End::Restarted);
     }
 

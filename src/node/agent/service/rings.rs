@@ -206,6 +206,7 @@ pub struct Progress {
     taken_bytes: AtomicU64,
     reply_bytes: AtomicU64,
     answered_output: AtomicU64,
+    new_event: AtomicU64,
     slowest_offset: AtomicU64,
     slowest_ns: AtomicU64,
     /// A service that waits for its process takes no assignments, but looks at this count.
@@ -253,6 +254,15 @@ impl Progress {
     /// The first output after those of the last call that the service has applied.
     pub fn answered_output(&self) -> Sequence {
         Sequence(self.answered_output.load(Ordering::Acquire))
+    }
+
+    pub(super) fn set_new_event(&self, offset: Offset) {
+        self.new_event.store(offset.0, Ordering::Release);
+    }
+
+    /// The event whose `apply` has begun, and has never returned on this node. Zero: there is none.
+    pub fn new_event(&self) -> Offset {
+        Offset(self.new_event.load(Ordering::Acquire))
     }
 
     pub(super) fn set_slowest(&self, Slowest { offset, ns }: Slowest) {

@@ -171,13 +171,17 @@ impl Saver {
         self.ends += 1;
     }
 
+    pub(super) const fn forget_ends(&mut self) {
+        self.ends = 0;
+    }
+
     /// Whether the closure of a save runs.
     pub(super) fn is_writing(&self) -> bool {
         Arc::strong_count(&self.marker) > 1
     }
 
     /// Copies the state and starts writing it, or sends the error. A snapshot changes no state, so the service continues either way.
-    pub(super) fn start(&self, machine: &mut Machine, destinations: Destinations) {
+    pub(super) fn start(&mut self, machine: &mut Machine, destinations: Destinations) {
         let log = destinations.log.clone();
         let result = destinations.result.clone();
         // Closures that hang must not fill the memory with copies.
@@ -191,13 +195,14 @@ impl Saver {
         }
     }
 
-    fn try_start(&self, machine: &mut Machine, destinations: Destinations) -> Result<(), String> {
+    fn try_start(&mut self, machine: &mut Machine, destinations: Destinations) -> Result<(), String> {
         if self.ends >= ENDS_MAX {
             return Err("the process ended three times during a save".to_owned());
         }
         // The marker counts crashes at the same offset. A constant offset makes it count the crashes of all snapshots together.
         self.marker.lock().set(Offset(1), Sequence::ZERO);
         let write = guard(|| machine.save()).flatten().map_err(|text| shorten(&text))?;
+        self.forget_ends();
         let wake = self.wake_batcher.clone();
         let part_bytes = self.limits.part_bytes;
         let Destinations { log, replies, result } = destinations;

@@ -27,8 +27,7 @@ const DISTANCE_FACTOR: usize = 3;
 const NOT_DETERMINISTIC: &str = "the service is not deterministic: look for a clock, a random number, an address, the order of a \
                                  `HashMap`, or state that `create` doesn't reset";
 const QUERY_CHANGES_STATE: &str = "`query` must not change the state, because only one node runs it";
-const SAVE_CHANGES_STATE: &str =
-    "`save` and its closure must not change the state, because only one node runs them";
+const SAVE_CHANGES_STATE: &str = "`save` and its closure must not change the state, or reuse outdated bytes, because only some nodes run them";
 
 /// A call of the service, with its result in the first run.
 pub(super) enum Step {

@@ -48,7 +48,9 @@ fn work_on(service: Option<&Service>, work: impl FnOnce(&mut Served) -> Result<(
 }
 
 fn add_output(service: Option<&Service>, add: impl FnOnce(&mut Outputs) -> Result<(), Error>) -> c_int {
-    work_on(service, |served| add(served.host.outputs().ok_or_else(|| bad_input("only TERCET_TASK_APPLY has outputs"))?))
+    work_on(service, |served| {
+        add(served.host.outputs().ok_or_else(|| bad_input("only TERCET_TASK_APPLY has outputs"))?)
+    })
 }
 
 fn read(bytes: &Bytes) -> Result<&[u8], Error> {
@@ -59,12 +61,19 @@ fn read(bytes: &Bytes) -> Result<&[u8], Error> {
 extern "C" fn tercet_service_open(version: Text, service: Out<Option<Box<Service>>>) -> c_int {
     open(service, || {
         let host = ServiceHost::open(if version.is_null() { "" } else { text(&version)? })?;
-        Ok(Handle::new(None, Served { host, shown: Shown::nothing(), task: 0, outcome: ServiceOutcome::Done }))
+        Ok(Handle::new(
+            None,
+            Served { host, shown: Shown::nothing(), task: 0, outcome: ServiceOutcome::Done },
+        ))
     })
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn tercet_service_next(service: Option<&Service>, event: Out<*const StoredEvent>, bytes: Out<Bytes>) -> c_int {
+extern "C" fn tercet_service_next(
+    service: Option<&Service>,
+    event: Out<*const StoredEvent>,
+    bytes: Out<Bytes>,
+) -> c_int {
     guard(|| {
         let mut served = Handle::lock(service)?;
         // Another node may not have had this collision, so the event must not just fail.
@@ -97,13 +106,26 @@ extern "C" fn tercet_service_reply(service: Option<&Service>, body: Bytes) -> c_
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn tercet_service_send(service: Option<&Service>, topic: Bytes, body: Bytes, options: Option<&Options>) -> c_int {
+extern "C" fn tercet_service_send(
+    service: Option<&Service>,
+    topic: Bytes,
+    body: Bytes,
+    options: Option<&Options>,
+) -> c_int {
     add_output(service, |outputs| with_event(&topic, &body, options, |event| outputs.send(event)))
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn tercet_service_send_later(service: Option<&Service>, topic: Bytes, body: Bytes, options: Option<&Options>, due: Due) -> c_int {
-    add_output(service, |outputs| with_event(&topic, &body, options, |event| outputs.send_later(event, due_of(&due)?)))
+extern "C" fn tercet_service_send_later(
+    service: Option<&Service>,
+    topic: Bytes,
+    body: Bytes,
+    options: Option<&Options>,
+    due: Due,
+) -> c_int {
+    add_output(service, |outputs| {
+        with_event(&topic, &body, options, |event| outputs.send_later(event, due_of(&due)?))
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -117,7 +139,13 @@ extern "C" fn tercet_service_put(service: Option<&Service>, table: Bytes, key: B
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn tercet_service_put_expiring(service: Option<&Service>, table: Bytes, key: Bytes, value: Bytes, expiry: Due) -> c_int {
+extern "C" fn tercet_service_put_expiring(
+    service: Option<&Service>,
+    table: Bytes,
+    key: Bytes,
+    value: Bytes,
+    expiry: Due,
+) -> c_int {
     add_output(service, |outputs| outputs.write(read_put(&table, &key, &value, Some(time_of(&expiry)?))?))
 }
 
@@ -131,7 +159,9 @@ extern "C" fn tercet_service_write(service: Option<&Service>, bytes: Bytes) -> c
     work_on(service, |Served { host, task, outcome, .. }| {
         let bytes = read(&bytes)?;
         match (*task, outcome) {
-            (SAVE, _) => host.write_state(bytes).map_err(|error| bad_input(format!("the service has lost its node: {error}")))?,
+            (SAVE, _) => host
+                .write_state(bytes)
+                .map_err(|error| bad_input(format!("the service has lost its node: {error}")))?,
             (QUERY, outcome @ ServiceOutcome::Done) => *outcome = ServiceOutcome::Answer(bytes.to_vec()),
             (QUERY, ServiceOutcome::Answer(answer)) => answer.extend_from_slice(bytes),
             (QUERY, _) => {}

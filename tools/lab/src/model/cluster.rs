@@ -458,7 +458,8 @@ fn make_promise(bounds: &Bounds, node: &mut Node, peer: usize) -> Option<Message
     match bounds.promises {
         Promises::None => None,
         Promises::Right | Promises::AnsweredAtOnce => node.raft.take_promise(id(peer)),
-        Promises::OfUnstoredEntries => Some(Message::Promise { term: last.term, index: last.index }),
+        Promises::OfUnstoredEntries => (node.raft.is_leader() && last.index > node.raft.commit_index())
+            .then_some(Message::Promise { term: last.term, index: last.index }),
     }
 }
 

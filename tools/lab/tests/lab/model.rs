@@ -40,7 +40,7 @@ fn lost_writes_are_detected() {
         Bounds { disk_fault: DiskFault::HardState, elections: 2, crashes: 1, ..Bounds::MINIMAL },
         Bounds { disk_fault: DiskFault::Log, crashes: 1, ..Bounds::MINIMAL },
         Bounds { disk_fault: DiskFault::UnconfirmedTail, elections: 2, tears: 1, ..Bounds::MINIMAL },
-        Bounds { promises: Promises::OfUnstoredEntries, ..PROMISING },
+        Bounds { promises: Promises::OfUnstoredEntries, link: 2, ..PROMISING },
         Bounds { promises: Promises::AnsweredAtOnce, ..PROMISING },
     ] {
         let checker = bounds

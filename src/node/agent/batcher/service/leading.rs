@@ -309,16 +309,17 @@ impl Services {
     ) -> Option<NodeId> {
         // Reads and conditions need the leader's tables, also while no event arrives.
         let hangs = self.kind == ServiceKind::Tables && own.condition == ServiceCondition::Behind;
+        self.must_step_down &= view.cx.raft.is_leader();
         let is_awaited = hangs || self.has_refused_calls;
         let is_further = |report: &ServiceReport| {
             report.offset > own.offset || (is_awaited && report.offset == own.offset)
         };
         let best = self
             .working_successors(view)
-            .filter(|(node, report)| is_further(report) && is_allowed(*node))
+            .filter(|(node, report)| (self.must_step_down || is_further(report)) && is_allowed(*node))
             .map(|(node, _)| node)
             .min();
-        if own.condition.is_working() || !view.cx.raft.is_leader() {
+        if (own.condition.is_working() && !self.must_step_down) || !view.cx.raft.is_leader() {
             self.transfers.next = None;
             self.has_refused_calls = false;
         } else if let Some(target) = best

@@ -220,6 +220,8 @@ pub struct Services {
     earlier_calls: Option<EarlierCalls>,
     /// Callers wait for a leader whose service works.
     has_refused_calls: bool,
+    /// This leader was outvoted. Its program is wrong, also after it has loaded the majority's state.
+    must_step_down: bool,
     /// As leader: parts that wait for capacity.
     parts: VecDeque<SnapshotPart>,
     counters: ServiceCounters,
@@ -242,6 +244,7 @@ impl Services {
             ticks: Ticks::default(),
             earlier_calls: None,
             has_refused_calls: false,
+            must_step_down: false,
             parts: VecDeque::new(),
             counters: ServiceCounters::new(kind, counters),
         }

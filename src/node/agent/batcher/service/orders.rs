@@ -26,6 +26,10 @@ impl Services {
     /// Returns whether the leader must open the service now. False: the cluster has it.
     pub fn check_begin(&self, name: &str, is_at_end: bool, view: &View<'_>) -> Result<bool, NotDone> {
         match view.stored() {
+            Some(stored) if stored.name == name && stored.saved.first_part > LogIndex::ZERO => {
+                return Err(Failed(format!("the service '{name}' has begun already")));
+            }
+            // The client repeats its order until the service has begun.
             Some(stored) if stored.name == name => return Ok(false),
             Some(stored) => return Err(Failed(format!("the cluster has the service '{}'", stored.name))),
             None => {}
@@ -78,6 +82,11 @@ impl Services {
                 "the service must have stopped or hang at offset {offset} on the leader and on a majority; `tercet status` shows where it is"
             )));
         };
+        if own.new_event() != offset || self.reports(view).any(|(_, report)| report.offset >= offset) {
+            return Err(Failed(format!(
+                "the service has not stopped in `apply`, or a node has applied offset {offset} before and may have replied; correct the program"
+            )));
+        }
         // The outputs of a node that has survived the event could not be computed again.
         if view.producers.find_service().is_none_or(|service| service.next_sequence > own.next_output()) {
             return Err(Failed(format!(

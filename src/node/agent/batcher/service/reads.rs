@@ -44,7 +44,7 @@ impl Services {
     }
 
     pub fn is_wait_over(&self, wait: &mut OutputWait, view: &View<'_>) -> bool {
-        let (Some(local), Some(stored)) = (&self.local, view.stored()) else { return true };
+        let Some((local, stored)) = self.local.as_ref().zip(view.stored()) else { return true };
         let progress = local.progress();
         let applied = progress.get().offset;
         let is_further =

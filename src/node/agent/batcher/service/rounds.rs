@@ -78,6 +78,9 @@ impl Services {
         let own = view.cx.settings.node_id;
         if self.has_new_service(view) {
             self.rounds.needs_copies = true;
+            // A leader that has loaded a snapshot must be compared too.
+            self.rounds.needs_leader |=
+                self.vote_of(own, view).index == LogIndex::ZERO && stored.saved.first_part > LogIndex::ZERO;
             return Some(Comparison {
                 except: if self.may_pause_leader(view) { Comparison::NOBODY } else { own },
                 ..hashes

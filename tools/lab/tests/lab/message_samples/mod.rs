@@ -23,8 +23,8 @@ use tercet::protocol::client::{
     GoodbyeReason, LatencyReply, Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow,
     MemberStart, MembersAnswer, NodeRole, Opening, PeerState, PeerStatus, ProducerOpened, ProducerRow,
     Publish, PublishAck, PublishError, PublishErrorCode, Purpose, RequestErrorCode, ServerMessage,
-    StatusReply, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, Suspects,
-    TimeCount, TimeHistogram, TransferOutcome, Work,
+    ServiceOrder, StatusReply, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError,
+    SubscriptionErrorCode, Suspects, TimeCount, TimeHistogram, TransferOutcome, Work,
 };
 use tercet::protocol::client::{
     Condition, Conditions, IdRuleRow, IdTopicRow, IdsChange, IdsReply, ReadKind, TableRead,
@@ -32,8 +32,8 @@ use tercet::protocol::client::{
 use tercet::protocol::frame::{HelloFlags, ProtocolOffer, RefuseCode, kind};
 use tercet::protocol::peer::{
     AppendHeader, CheckpointChunk, CopyState, DiskSpace, PeerAddress, PeerAddresses, PeerFrame, PeerHello,
-    PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, StandbyReport, Vote, VoteReport,
-    encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
+    PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, StandbyReport, TickSum, Vote,
+    VoteReport, encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
 use tercet::raft::{AppendOutcome, Message};
 
@@ -174,7 +174,7 @@ fn append_frame(entries: Vec<Entry>) -> PeerFrame<'static> {
 const NODE_4: PeerAddress<'_> =
     PeerAddress { node_id: NodeId(4), client: "node-4.example:9001", peer: "node-4.example:9101" };
 
-fn reports() -> [Report; 17] {
+fn reports() -> [Report; 18] {
     let settings =
         RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20, slack_age_ns: None };
     let part = StatePart {
@@ -190,9 +190,7 @@ fn reports() -> [Report; 17] {
         Report::FlushTime { flush_ns: 1_500_000 },
         Report::ClockTime { unix_ns: 1_797_869_988_000_000_000 },
         Report::ServiceVersion { checksum: 0x1ad5_be0d },
-        Report::TickSums {
-            sums: vec![tercet::protocol::peer::TickSum { index: LogIndex(12), sum: 0x1ad5_be0d }],
-        },
+        Report::TickSums { sums: vec![TickSum { index: LogIndex(12), sum: 0x1ad5_be0d }] },
         Report::Subscribers { has_subscribers: true },
         Report::Retention(RetentionSettings { slack_age_ns: Some(600_000_000_000), ..settings }),
         Report::CopyRefused { start: StartId { count: 4, nonce: 0x5eed } },
@@ -302,6 +300,8 @@ fn peer_samples() -> Vec<PeerFrame<'static>> {
     all
 }
 
+const SKIP: ServiceOrder = ServiceOrder::Skip { offset: Offset(40) };
+
 fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
     let node = NodeId(4);
     let client = "far-1:9001";
@@ -363,14 +363,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::ListTerms { request_id: 5 }),
         ("", ClientMessage::UseProducer { name: "publish-1" }),
         ("", ClientMessage::AwaitAnswers { producer_id: ProducerId(7), epoch: Epoch(2) }),
-        (
-            "",
-            ClientMessage::OrderService {
-                request_id: 9,
-                name: "book",
-                order: tercet::protocol::client::ServiceOrder::Skip { offset: Offset(40) },
-            },
-        ),
+        ("", ClientMessage::OrderService { request_id: 9, name: "book", order: SKIP }),
         ("", ClientMessage::ReadTable { request_id: 5, is_current: true, offset: Offset::ZERO, read }),
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
