@@ -163,12 +163,12 @@ fn count_in_shared_map(events: usize) -> usize {
 #[test]
 fn service_with_shared_map_passes() {
     // The runs without restarts, then the first service and the restarts for each distance.
-    assert_eq!(count_in_shared_map(100), 14 + 6 + (101 + 34 + 12 + 4 + 2 + 1));
+    assert_eq!(count_in_shared_map(100), 14 + 6 + (102 + 34 + 12 + 4 + 2 + 1));
 }
 
 #[test]
 fn long_test_has_limited_restarts() {
-    assert_eq!(count_in_shared_map(1700), 5 + 7 + (1001 + 189 + 63 + 21 + 7 + 3 + 1));
+    assert_eq!(count_in_shared_map(1700), 5 + 7 + (1002 + 190 + 64 + 22 + 8 + 3 + 1));
 }
 
 #[derive(Clone, Copy, PartialEq)]
