@@ -184,7 +184,7 @@ fn newer_entries_are_unsupported_not_damaged() {
     assert_eq!(patched(&entry, 4, &[0]), Err(EntryError::UnknownVersion(0)));
     assert_eq!(patched(&entry, 5, &[8]), Err(EntryError::ReservedKind(8)));
     assert_eq!(patched(&entry, 5, &[0]), Err(EntryError::UnknownKind(0)));
-    assert_eq!(patched(&entry, 5, &[12]), Err(EntryError::UnknownKind(12)));
+    assert_eq!(patched(&entry, 5, &[13]), Err(EntryError::UnknownKind(13)));
     assert_eq!(patched(&entry, 6, &[0, 1]), Err(EntryError::UnknownFlags(0x100)));
     let configuration = encode_configuration(&context(), &configuration()).unwrap();
     let next = ENTRY_VERSION_MAX + 1;

@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn job_beside_a_fast_log_just_meets_its_deadline() {
         let counts = [34, 85, 340].map(|log_mb_per_s| count_mb(Deadline::SEGMENT, log_mb_per_s));
-        assert_eq!(counts, [40, 100, 399]);
+        assert_eq!(counts, [40, 100, 400]);
         assert_eq!(count_mb(Deadline::SNAPSHOT_WITH_PLENTY_OF_SPACE, 40), 5);
         assert_eq!(count_mb(Deadline::LATE_SEGMENT, 500), 998);
     }

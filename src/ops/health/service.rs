@@ -187,7 +187,9 @@ fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
         }
         ServiceCondition::Outvoted => {
             let note = "the service was outvoted: a majority has another state";
-            let advice = format!("It continues with their next snapshot. {SAME_PROGRAM}");
+            let advice = format!(
+                "It continues with their next snapshot, or after `tercet service restart` if they have stopped. {SAME_PROGRAM}"
+            );
             finding(note, advice, PAGE, Alert::ServiceOutvoted)
         }
         // The node knows no stored state of a service, so it needs to run none.

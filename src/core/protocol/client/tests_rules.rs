@@ -14,7 +14,7 @@ use crate::protocol::frame::{ProtocolError, kind, split_frame};
 
 #[test]
 fn errors_name_unknown_and_reserved_kinds() {
-    for (kind, name) in [(0x59, "reserved for clients"), (0xff, "unknown"), (kind::APPEND, "append")] {
+    for (kind, name) in [(0x5b, "reserved for clients"), (0xff, "unknown"), (kind::APPEND, "append")] {
         let bytes = raw_frame(kind, b"", b"");
         let frame = split_frame(&bytes).unwrap().unwrap().0;
         let error = ClientMessage::decode(frame).unwrap_err();
