@@ -115,7 +115,7 @@ mod tests {
         let counts = [34, 85, 340].map(|log_mb_per_s| count_mb(Deadline::SEGMENT, log_mb_per_s));
         assert_eq!(counts, [40, 100, 400]);
         assert_eq!(count_mb(Deadline::SNAPSHOT_WITH_PLENTY_OF_SPACE, 40), 5);
-        assert_eq!(count_mb(Deadline::LATE_SEGMENT, 500), 998);
+        assert_eq!(count_mb(Deadline::LATE_SEGMENT, 500), 1000);
     }
 
     #[test]

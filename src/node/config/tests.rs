@@ -40,7 +40,7 @@ fn parse(text: &str) -> Settings {
 fn example() -> String {
     let line = |setting: &str, help: &str| match help {
         "" => format!("{setting}\n"),
-        _ => format!("{setting:<34}# {help}\n"),
+        _ => format!("{setting:<33} # {help}\n"),
     };
     let defaults = Settings::defaults();
     let lines = |rows: &[Row]| -> String {

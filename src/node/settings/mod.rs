@@ -143,7 +143,7 @@ settings! {
             ]),
             "idle threads sleep (\"park\") or spin (\"spin\"); with \"backoff\" they spin, then sleep";
         "service" service: Option<ServicePlace> = None, Optional(CoreOrNode), example 3,
-            "a core on which the service idles like that, or \"node\": the spinning node's thread runs it; default: its thread sleeps";
+            "a core on which the service idles like that, or \"node\": the node's thread runs it; default: its thread sleeps";
     }
 
     [limits] LimitSettings, "" {
